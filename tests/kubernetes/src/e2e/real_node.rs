@@ -13,7 +13,6 @@ use super::specs::{Outcome, State};
 use crate::cluster::Cluster;
 use crate::scenarios::migration_modes::{self, Mode};
 use crate::scenarios::real_node::{NODE, NODES};
-use crate::scenarios::typing::typed;
 use crate::scenarios::{Hardware, begin, directories, installation, plugin, shared_filesystem};
 
 /// They are remembered like specs.
@@ -53,13 +52,13 @@ pub(super) fn start(dir: &Path, mut images: Vec<PathBuf>, values: &[&str]) -> Re
     plugin::install_built(&cluster)?;
     directories::make_filesystems(&cluster)?;
     let others: Vec<String> = Vec::from_iter((1..NODES).map(|number| format!("node{number}")));
-    typed(&cluster, &format!("taint node {NODE} {TAINT}"))?;
+    cluster.typed(&format!("taint node {NODE} {TAINT}"))?;
     progress::during("helm install, until the pool is ready", |_| {
         installation::install_on(&cluster, &others, &[values, &[shared_filesystem::ENABLED]].concat())?;
         installation::await_plugins(&cluster)
     })?;
-    typed(&cluster, &format!("taint node {NODE} {TAINT}-"))?;
-    typed(&cluster, &format!("taint node {} {TAINT}", others.join(" ")))?;
+    cluster.typed(&format!("taint node {NODE} {TAINT}-"))?;
+    cluster.typed(&format!("taint node {} {TAINT}", others.join(" ")))?;
     Ok(cluster)
 }
 

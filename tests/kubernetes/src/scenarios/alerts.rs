@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::installation::{NAMESPACE, chart};
 use super::plugin::shell;
-use super::typing::{apply, delete, kubectl, patiently, typed};
+use super::typing::patiently;
 use crate::cluster::Cluster;
 
 /// Of one claim: a schedule that works, one whose class does not exist, and backups to a port of the worker's own pod, where nothing listens.
@@ -62,10 +62,7 @@ fn job(cluster: &Cluster, monitor: &Value) -> Result<Value> {
         r#"jsonpath={{range .items[*]}}{}{{"\n"}}{{end}}"#,
         path.replace("PORT", &endpoint["port"].to_string())
     );
-    let found: String = kubectl(
-        cluster,
-        &["get", kind, "-n", NAMESPACE, "-l", &selector.join(","), "-o", &path],
-    )?;
+    let found: String = cluster.typed_words(&["get", kind, "-n", NAMESPACE, "-l", &selector.join(","), "-o", &path])?;
     let targets: Vec<String> = found
         .lines()
         .filter_map(|line| line.rsplit_once(' '))
@@ -142,14 +139,13 @@ pub(crate) fn prove(cluster: &Cluster, meanwhile: impl FnOnce() -> Result<()> + 
             })
         };
         let workers = |count: u8| {
-            typed(
-                cluster,
-                &format!("scale -n {NAMESPACE} deployment/cairn-backup --replicas={count}"),
-            )
+            cluster.typed(&format!(
+                "scale -n {NAMESPACE} deployment/cairn-backup --replicas={count}"
+            ))
         };
         fire(&[])?;
-        typed(cluster, "label pvc/data-recorder-1 watched=yes")?;
-        apply(cluster, "faults", FAULTS)?;
+        cluster.typed("label pvc/data-recorder-1 watched=yes")?;
+        cluster.apply("faults", FAULTS)?;
         meanwhile()?;
         fire(&[
             "BackupOverdue",
@@ -166,9 +162,9 @@ pub(crate) fn prove(cluster: &Cluster, meanwhile: impl FnOnce() -> Result<()> + 
             ensure!(late.iter().all(is_classless), "{late:?}");
             Ok(())
         })?;
-        delete(cluster, "faults")?;
+        cluster.delete("faults")?;
         fire(&[])?;
-        typed(cluster, "delete volumesnapshots -l cairn.storage/schedule")?;
+        cluster.typed("delete volumesnapshots -l cairn.storage/schedule")?;
         workers(0)?;
         fire(&["BackupWorkerDown"])?;
         workers(1).map(drop)

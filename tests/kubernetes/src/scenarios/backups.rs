@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::claims::claim;
 use super::installation::NAMESPACE;
-use super::typing::{apply, await_fields, delete, get, kubectl, patiently, typed};
+use super::typing::patiently;
 use super::{restores, volumes};
 use crate::cluster::Cluster;
 
@@ -38,8 +38,8 @@ spec: {volumeSnapshotClassName: cairn-backup, source: {persistentVolumeClaimName
 const CLAIMS: [&str; 2] = ["tables", "log"];
 
 pub(super) fn shell(cluster: &Cluster, pod: &str, script: &str) -> Result<String> {
-    await_fields(cluster, &format!("pod/{pod}"), "{.status.phase}", "Running")?;
-    kubectl(cluster, &["exec", pod, "--", "sh", "-c", script])
+    cluster.await_fields(&format!("pod/{pod}"), "{.status.phase}", "Running")?;
+    cluster.typed_words(&["exec", pod, "--", "sh", "-c", script])
 }
 
 pub(super) fn holds(cluster: &Cluster, pod: &str, word: &str) -> Result<()> {
@@ -66,18 +66,18 @@ pub(super) fn serve(cluster: &Cluster) -> Result<String> {
         }],
         "volumes": [{"name": "server", "hostPath": {"path": program}}, {"name": "data", "emptyDir": {}}],
     }});
-    apply(cluster, "s3", &pod.to_string())?;
-    await_fields(cluster, "pod/s3", "{.status.phase}", "Running")?;
+    cluster.apply("s3", &pod.to_string())?;
+    cluster.await_fields("pod/s3", "{.status.phase}", "Running")?;
     Ok(format!(
         "http://{}:7070/bucket",
-        get(cluster, "pod/s3", "{.status.podIP}")?
+        cluster.get("pod/s3", "{.status.podIP}")?
     ))
 }
 
 /// Without a recovery key.
 pub(super) fn add_target(cluster: &Cluster, name: &str, url: &str) -> Result<()> {
     apply_target(cluster, name, url)?;
-    await_fields(cluster, &format!("backuptarget/{name}"), READY, "Open")
+    cluster.await_fields(&format!("backuptarget/{name}"), READY, "Open")
 }
 
 fn apply_target(cluster: &Cluster, name: &str, url: &str) -> Result<()> {
@@ -88,7 +88,7 @@ fn apply_target(cluster: &Cluster, name: &str, url: &str) -> Result<()> {
         "stringData": {"AWS_ACCESS_KEY_ID": s3::KEY_ID, "AWS_SECRET_ACCESS_KEY": s3::SECRET},
         "data": {"recoveryKey": ""},
     });
-    apply(cluster, "target", &format!("{secret}\n{}", target(name, url)))
+    cluster.apply("target", &format!("{secret}\n{}", target(name, url)))
 }
 
 pub(super) fn target(name: &str, url: &str) -> Value {
@@ -98,7 +98,7 @@ pub(super) fn target(name: &str, url: &str) -> Value {
 /// Waits until Kubernetes has no volume, and the engines keep no snapshot of one.
 fn await_nothing(cluster: &Cluster) -> Result<()> {
     patiently("all volumes and snapshots are gone", || {
-        let left: String = typed(cluster, "get persistentvolumes,volumesnapshotcontents -o name")?;
+        let left: String = cluster.typed("get persistentvolumes,volumesnapshotcontents -o name")?;
         let snapshots: Value = volumes::cairn(cluster, "snapshot list")?;
         ensure!(
             left.is_empty() && snapshots["snapshots"] == json!([]),
@@ -109,54 +109,50 @@ fn await_nothing(cluster: &Cluster) -> Result<()> {
 }
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
-    apply(cluster, "database", &CLAIMS.map(|name| claim(name, "")).join("---\n"))?;
+    cluster.apply("database", &CLAIMS.map(|name| claim(name, "")).join("---\n"))?;
     let url: String = serve(cluster)?;
     for name in CLAIMS {
         shell(cluster, name, &format!("echo {name} > /data/word && sync"))?;
     }
-    apply(cluster, "schedule", SCHEDULE)?;
+    cluster.apply("schedule", SCHEDULE)?;
     add_target(cluster, "s3", &url)?;
     // A kubelet brings the new content of a Secret at once when its pod changes.
-    typed(
-        cluster,
-        &format!("annotate pods -n {NAMESPACE} -l app.kubernetes.io/component=csi-controller targets=new"),
-    )?;
-    await_fields(cluster, "backupschedule/yearly", READY, "Scheduled")?;
-    let verified: String = get(cluster, "backups.cairn.storage", "{.items[*].spec.verified}")?;
+    cluster.typed(&format!(
+        "annotate pods -n {NAMESPACE} -l app.kubernetes.io/component=csi-controller targets=new"
+    ))?;
+    cluster.await_fields("backupschedule/yearly", READY, "Scheduled")?;
+    let verified: String = cluster.get("backups.cairn.storage", "{.items[*].spec.verified}")?;
     ensure!(
         verified.split_whitespace().count() == CLAIMS.len(),
         "backups were verified at '{verified}'"
     );
 
     shell(cluster, "tables", "echo later > /data/word && sync")?;
-    apply(cluster, "offsite", SNAPSHOT)?;
-    await_fields(cluster, "volumesnapshot/offsite", "{.status.readyToUse}", "true")?;
-    let pod: String = typed(
-        cluster,
-        &format!(
-            "get pods -n {NAMESPACE} -l app.kubernetes.io/component=backup -o jsonpath={{.items[0].status.podIP}}"
-        ),
-    )?;
+    cluster.apply("offsite", SNAPSHOT)?;
+    cluster.await_fields("volumesnapshot/offsite", "{.status.readyToUse}", "true")?;
+    let pod: String = cluster.typed(&format!(
+        "get pods -n {NAMESPACE} -l app.kubernetes.io/component=backup -o jsonpath={{.items[0].status.podIP}}"
+    ))?;
     shell(
         cluster,
         "s3",
         &format!("wget -qO- http://{pod}:7413/metrics | grep 'last_verified.*[}}] [1-9]'"),
     )?;
-    restores::import(cluster, "s3", &get(cluster, "pvc/log", "{.spec.volumeName}")?)?;
-    delete(cluster, "schedule")?;
-    delete(cluster, "database")?;
+    restores::import(cluster, "s3", &cluster.get("pvc/log", "{.spec.volumeName}")?)?;
+    cluster.delete("schedule")?;
+    cluster.delete("database")?;
     let copies: [String; 2] = ["offsite", "rescue"].map(|name| {
         claim(
             name,
             &format!("  dataSource: {{apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: {name}}}"),
         )
     });
-    apply(cluster, "copies", &copies.join("---\n"))?;
+    cluster.apply("copies", &copies.join("---\n"))?;
     holds(cluster, "offsite", "later")?;
     holds(cluster, "rescue", "log")?;
-    delete(cluster, "copies")?;
-    delete(cluster, "rescue")?;
-    typed(cluster, "delete volumesnapshot offsite --wait=false")?;
+    cluster.delete("copies")?;
+    cluster.delete("rescue")?;
+    cluster.typed("delete volumesnapshot offsite --wait=false")?;
     await_nothing(cluster)?;
 
     come_back(cluster, &url)?;
@@ -164,19 +160,16 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     point_at_an_empty_place(cluster, &url)?;
     ["database", "offsite", "target", "s3"]
         .iter()
-        .try_for_each(|manifest| delete(cluster, manifest))?;
+        .try_for_each(|manifest| cluster.delete(manifest))?;
     await_nothing(cluster)
 }
 
 /// Deletes the target with its Secret, and returns the entries that the backup pod then keeps.
 fn delete_target(cluster: &Cluster) -> Result<Vec<String>> {
-    delete(cluster, "target")?;
-    typed(
-        cluster,
-        &format!("delete secret cairn-backup -n {NAMESPACE} --ignore-not-found"),
-    )?;
+    cluster.delete("target")?;
+    cluster.typed(&format!("delete secret cairn-backup -n {NAMESPACE} --ignore-not-found"))?;
     patiently("the target's key is retired", || {
-        let entries: String = typed(cluster, &format!("get {TARGETS} -n {NAMESPACE} -o jsonpath={{.data}}"))?;
+        let entries: String = cluster.typed(&format!("get {TARGETS} -n {NAMESPACE} -o jsonpath={{.data}}"))?;
         let entries: Map<String, Value> = serde_json::from_str(&entries)?;
         ensure!(entries.keys().all(|name| name.starts_with("retired-")), "it is in use");
         Ok(entries.into_iter().map(|(name, _)| name).collect())
@@ -188,47 +181,40 @@ fn outlive_the_recovery_key(cluster: &Cluster, url: &str) -> Result<()> {
     // As if the engines had not answered when the target was deleted.
     let left: String = format!("snapshots-of-{}", delete_target(cluster)?.remove(0));
     let patch: Value = json!({"data": {&left: ""}});
-    typed(
-        cluster,
-        &format!("patch {TARGETS} -n {NAMESPACE} --type=merge --patch {patch}"),
-    )?;
+    cluster.typed(&format!("patch {TARGETS} -n {NAMESPACE} --type=merge --patch {patch}"))?;
     patiently("the deletion of its snapshots is tried again", || {
-        let entries: String = typed(cluster, &format!("get {TARGETS} -n {NAMESPACE} -o jsonpath={{.data}}"))?;
+        let entries: String = cluster.typed(&format!("get {TARGETS} -n {NAMESPACE} -o jsonpath={{.data}}"))?;
         ensure!(!entries.contains(&left), "{left} is still there");
         Ok(())
     })?;
     apply_target(cluster, "again", url)?;
-    await_fields(cluster, "backuptarget/again", READY, "RecoveryKeyLost")?;
-    await_fields(cluster, "backuptarget/again", "{.status.backups}", "2")
+    cluster.await_fields("backuptarget/again", READY, "RecoveryKeyLost")?;
+    cluster.await_fields("backuptarget/again", "{.status.backups}", "2")
 }
 
 /// The edit starts no repository until it is confirmed.
 fn point_at_an_empty_place(cluster: &Cluster, url: &str) -> Result<()> {
     let (target, empty): (&str, String) = ("backuptarget/again", format!("{url}/empty"));
     let patch: Value = json!({"spec": {"url": empty}});
-    typed(cluster, &format!("patch {target} --type=merge --patch {patch}"))?;
-    await_fields(cluster, target, READY, "Unusable")?;
-    typed(
-        cluster,
-        &format!("annotate {target} cairn.storage/new-repository={empty}"),
-    )?;
-    await_fields(cluster, target, READY, "Open")
+    cluster.typed(&format!("patch {target} --type=merge --patch {patch}"))?;
+    cluster.await_fields(target, READY, "Unusable")?;
+    cluster.typed(&format!("annotate {target} cairn.storage/new-repository={empty}"))?;
+    cluster.await_fields(target, READY, "Open")
 }
 
 /// All that is left is the bucket and the recovery key.
 fn come_back(cluster: &Cluster, url: &str) -> Result<()> {
-    let key: String = typed(
-        cluster,
-        &format!("get secret cairn-backup -n {NAMESPACE} -o jsonpath={{.data.recoveryKey}}"),
-    )?;
+    let key: String = cluster.typed(&format!(
+        "get secret cairn-backup -n {NAMESPACE} -o jsonpath={{.data.recoveryKey}}"
+    ))?;
     for entry in delete_target(cluster)? {
         let patch: Value = json!({"data": {entry: null}});
-        typed(cluster, &format!("patch {TARGETS} -n {NAMESPACE} --patch {patch}"))?;
+        cluster.typed(&format!("patch {TARGETS} -n {NAMESPACE} --patch {patch}"))?;
     }
     restores::all_claims(cluster, &target("vault", url).to_string(), &key)?;
-    await_fields(cluster, "backuptarget/vault", "{.status.backups}", "2")?;
+    cluster.await_fields("backuptarget/vault", "{.status.backups}", "2")?;
     for name in CLAIMS {
-        apply(cluster, "pod", claim(name, "").split_once("---\n").context("no pod")?.1)?;
+        cluster.apply("pod", claim(name, "").split_once("---\n").context("no pod")?.1)?;
     }
     CLAIMS.iter().try_for_each(|name| holds(cluster, name, name))
 }

@@ -4,30 +4,28 @@ use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 
 use super::claims::claim;
-use super::printed::{run, shows};
-use super::typing::{apply, await_fields, get, patiently, typed};
+use super::typing::patiently;
 use crate::cluster::Cluster;
 
 fn grant(cluster: &Cluster, namespace: &str, spec: &Value) -> Result<()> {
     let object: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "VolumeGrant", "metadata": {"name": "staging", "namespace": namespace}, "spec": spec});
-    apply(cluster, "grant", &object.to_string())
+    cluster.apply("grant", &object.to_string())
 }
 
 pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     let branch: &str = "kubectl cairn branch default --to staging";
     let refused = |flags: &str, why: &str| {
-        run(
-            cluster,
-            &format!("! {branch} {flags} 2>refusal && cat refusal && grep '{why}' refusal"),
-        )
+        cluster.run(&format!(
+            "! {branch} {flags} 2>refusal && cat refusal && grep '{why}' refusal"
+        ))
     };
-    let snapshot: String = get(cluster, "volumesnapshots", "{.items[0].metadata.name}")?;
-    let backup: String = get(cluster, "backups.cairn.storage", "{.items[0].metadata.name}")?;
+    let snapshot: String = cluster.get("volumesnapshots", "{.items[0].metadata.name}")?;
+    let backup: String = cluster.get("backups.cairn.storage", "{.items[0].metadata.name}")?;
     let restores: [String; 2] = [
         format!("--snapshot {snapshot} --as early"),
         format!("--backup {backup} --as saved"),
     ];
-    typed(cluster, "annotate pvc log cnpg.io/nodeSerial=1")?;
+    cluster.typed("annotate pvc log cnpg.io/nodeSerial=1")?;
     refused("", "no VolumeGrant")?;
     grant(cluster, "staging", &json!({"to": ["default", "staging"]}))?;
     refused(&restores[0], "no VolumeGrant")?;
@@ -41,16 +39,13 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         &json!({"to": ["staging"], "uids": ["an earlier one"]}),
     )?;
     refused("", "in spec.uids")?;
-    let uid: String = get(cluster, "namespace/staging", "{.metadata.uid}")?;
+    let uid: String = cluster.get("namespace/staging", "{.metadata.uid}")?;
     grant(cluster, "default", &json!({"to": ["staging"], "uids": [uid]}))?;
     for flags in ["", &restores[0], &restores[1]] {
-        println!("{}", run(cluster, &format!("{branch} {flags}"))?);
+        println!("{}", cluster.run(&format!("{branch} {flags}"))?);
     }
     refused("", "already exists")?;
-    run(
-        cluster,
-        "kubectl get pvc -n staging log -o yaml | grep cnpg.io/nodeSerial",
-    )?;
+    cluster.run("kubectl get pvc -n staging log -o yaml | grep cnpg.io/nodeSerial")?;
     let expected: [(&str, &str); 4] = [
         ("tables", "busy"),
         ("log", "log"),
@@ -62,56 +57,43 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
             cluster.commands().join("pod.yaml"),
             claim(name, "").split_once("---\n").context("no pod")?.1,
         )?;
-        run(cluster, "kubectl apply -n staging -f pod.yaml")?;
+        cluster.run("kubectl apply -n staging -f pod.yaml")?;
     }
     for (name, word) in expected {
         patiently(&format!("{name} holds '{word}'"), || {
-            typed(cluster, &format!("exec -n staging {name} -- grep -x {word} /data/word"))
+            cluster.typed(&format!("exec -n staging {name} -- grep -x {word} /data/word"))
         })?;
     }
     patiently("the imports are gone", || {
-        run(
-            cluster,
+        cluster.run(
             "! { kubectl get volumesnapshotcontents,volumesnapshots -A; kubectl cairn snapshot list; } | grep branch-",
         )
     })?;
-    run(
-        cluster,
+    cluster.run(
         "kubectl cairn backup list vault | grep yearly && kubectl cairn snapshot list default/tables | grep snapshot-",
     )?;
-    typed(cluster, "delete namespace staging --wait=false").map(drop)
+    cluster.typed("delete namespace staging --wait=false").map(drop)
 }
 
 /// Once the PVC `tables` is gone, a forged `Backup` does not change the volume mode of its backup.
 pub(super) fn prove_volume_mode(cluster: &Cluster) -> Result<()> {
-    let backup: String = get(cluster, "backups.cairn.storage", "{.items[0].metadata.name}")?;
+    let backup: String = cluster.get("backups.cairn.storage", "{.items[0].metadata.name}")?;
     let object: String = format!("backups.cairn.storage/{backup}");
-    await_fields(cluster, &object, "{.spec.volumeMode}", "Filesystem")?;
-    typed(cluster, "delete pod/tables pvc/tables --grace-period=1")?;
+    cluster.await_fields(&object, "{.spec.volumeMode}", "Filesystem")?;
+    cluster.typed("delete pod/tables pvc/tables --grace-period=1")?;
     let forged: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "Backup", "metadata": {"name": "forged"}, "spec": {
-        "handle": get(cluster, &object, "{.spec.handle}")?, "claim": "tables", "volumeMode": "Block", "sizeBytes": 1 << 30, "damaged": false,
+        "handle": cluster.get(&object, "{.spec.handle}")?, "claim": "tables", "volumeMode": "Block", "sizeBytes": 1 << 30, "damaged": false,
     }});
     let branch: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "VolumeBranch", "metadata": {"name": "raw"}, "spec": {
         "from": "default", "backup": "forged", "claimName": "raw", "storageClassName": "cairn-immediate",
     }});
     let class: Value = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "cairn-immediate"}, "provisioner": "csi.cairn.storage"});
-    apply(cluster, "raw", &format!("{class}\n{forged}\n{branch}"))?;
+    cluster.apply("raw", &format!("{class}\n{forged}\n{branch}"))?;
     let refusal: &str = "is of a volume with volumeMode: Filesystem";
-    shows(
-        cluster,
-        &format!("kubectl describe pvc raw | grep -m1 '{refusal}'"),
-        refusal,
-        1,
-    )?;
-    typed(cluster, "delete volumebranch/raw pvc/raw backups.cairn.storage/forged")?;
-    run(
-        cluster,
-        &format!("kubectl cairn branch default --to default --backup {backup} --as again --class cairn-immediate"),
-    )?;
-    await_fields(
-        cluster,
-        "pvc/again",
-        "{.spec.volumeMode} {.status.phase}",
-        "Filesystem Bound",
-    )
+    cluster.shows(&format!("kubectl describe pvc raw | grep -m1 '{refusal}'"), refusal, 1)?;
+    cluster.typed("delete volumebranch/raw pvc/raw backups.cairn.storage/forged")?;
+    cluster.run(&format!(
+        "kubectl cairn branch default --to default --backup {backup} --as again --class cairn-immediate"
+    ))?;
+    cluster.await_fields("pvc/again", "{.spec.volumeMode} {.status.phase}", "Filesystem Bound")
 }

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::typing::{apply, await_fields, delete, get, kubectl};
 use super::volumes;
 use crate::cluster::Cluster;
 
@@ -58,23 +57,22 @@ fn blocks(ranges: &Value, fields: [&str; 2]) -> Vec<u64> {
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     let client: PathBuf = cluster.commands().join("changed-blocks");
     fs::copy(cluster.plan.programs.join("changed-blocks"), &client)?;
-    apply(cluster, "tool", &TOOL.replace("CLIENT", &client.to_string_lossy()))?;
-    await_fields(cluster, "volumesnapshot/tuesday", "{.status.readyToUse}", "true")?;
-    let told: Value = serde_json::from_str(&kubectl(
-        cluster,
-        &["exec", "tool", "--", "/client", "default", "monday", "tuesday"],
-    )?)?;
+    cluster.apply("tool", &TOOL.replace("CLIENT", &client.to_string_lossy()))?;
+    cluster.await_fields("volumesnapshot/tuesday", "{.status.readyToUse}", "true")?;
+    let told: Value = serde_json::from_str(
+        &cluster.typed_words(&["exec", "tool", "--", "/client", "default", "monday", "tuesday"])?,
+    )?;
     let records = told.as_array().context("the client printed no list")?.iter();
     let found: Vec<u64> = records
         .flat_map(|record| blocks(&record["block_metadata"], ["byte_offset", "size_bytes"]))
         .collect();
     let [earlier, later] =
-        ["monday", "tuesday"].map(|name| get(cluster, &format!("volumesnapshot/{name}"), "snapshot-{.metadata.uid}"));
-    let volume: String = get(cluster, "pvc/original", "{.spec.volumeName}")?;
+        ["monday", "tuesday"].map(|name| cluster.get(&format!("volumesnapshot/{name}"), "snapshot-{.metadata.uid}"));
+    let volume: String = cluster.get("pvc/original", "{.spec.volumeName}")?;
     let known: Value = volumes::cairn(cluster, &format!("snapshot diff {volume} {} {}", earlier?, later?))?;
     ensure!(
         !found.is_empty() && found == blocks(&known["extents"], ["offset", "length"]),
         "the client got {told}, and the engines say {known}"
     );
-    delete(cluster, "tool")
+    cluster.delete("tool")
 }

@@ -10,8 +10,7 @@ use cairn_support::{go, progress};
 use cairn_tests::manual::example::{self, Example};
 use serde_json::{Value, json};
 
-use super::printed::{run, shows};
-use super::typing::{apply, patiently, typed};
+use super::typing::patiently;
 use super::{installation, plugin};
 use crate::cluster::{Cluster, images};
 
@@ -24,7 +23,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     })?;
     progress::during("CloudNativePG", |_| install(cluster))?;
     progress::during("a primary and a replica", |_| {
-        typed(cluster, "create namespace shop")?;
+        cluster.typed("create namespace shop")?;
         deploy(cluster, "shop")?;
         await_healthy(cluster, "shop")?;
         query(
@@ -66,12 +65,10 @@ fn install(cluster: &Cluster) -> Result<()> {
         .replace("imagePullPolicy: Always", "imagePullPolicy: Never")
         .replace("limits:\n            cpu: 100m", "limits:");
     fs::write(cluster.commands().join("cloudnative-pg.yaml"), manifest)?;
-    run(cluster, "kubectl apply --server-side -f cloudnative-pg.yaml")?;
-    typed(
-        cluster,
-        "rollout status -n cnpg-system deployment/cnpg-controller-manager --timeout=30s",
-    )
-    .map(drop)
+    cluster.run("kubectl apply --server-side -f cloudnative-pg.yaml")?;
+    cluster
+        .typed("rollout status -n cnpg-system deployment/cnpg-controller-manager --timeout=30s")
+        .map(drop)
 }
 
 fn deploy(cluster: &Cluster, namespace: &str) -> Result<()> {
@@ -88,24 +85,21 @@ fn deploy(cluster: &Cluster, namespace: &str) -> Result<()> {
             },
         },
     });
-    apply(cluster, "pg", &object.to_string())
+    cluster.apply("pg", &object.to_string())
 }
 
 /// Runs SQL on the primary.
 fn query(cluster: &Cluster, namespace: &str, sql: &str) -> Result<String> {
-    let primary: String = typed(
-        cluster,
-        &format!("get -n {namespace} clusters.postgresql.cnpg.io/pg -o jsonpath={{.status.currentPrimary}}"),
-    )?;
-    run(
-        cluster,
-        &format!("kubectl exec -n {namespace} {primary} -c postgres -- psql -Atc '{sql}'"),
-    )
+    let primary: String = cluster.typed(&format!(
+        "get -n {namespace} clusters.postgresql.cnpg.io/pg -o jsonpath={{.status.currentPrimary}}"
+    ))?;
+    cluster.run(&format!(
+        "kubectl exec -n {namespace} {primary} -c postgres -- psql -Atc '{sql}'"
+    ))
 }
 
 fn await_healthy(cluster: &Cluster, namespace: &str) -> Result<()> {
-    shows(
-        cluster,
+    cluster.shows(
         &format!("kubectl get pods -n {namespace} -l cnpg.io/podRole=instance"),
         " 1/1 ",
         INSTANCES.len(),
@@ -119,7 +113,7 @@ fn has_orders(cluster: &Cluster, namespace: &str, count: u32) -> Result<()> {
             patiently(&format!("{namespace}/{pod} has {count} orders"), || {
                 let line: String =
                     format!("kubectl exec -n {namespace} {pod} -c postgres -- psql -Atc 'select count(*) from orders'");
-                let found: String = run(cluster, &line)?;
+                let found: String = cluster.run(&line)?;
                 ensure!(found.trim() == count.to_string(), "it has {found}");
                 Ok(())
             })
@@ -133,11 +127,11 @@ fn has_orders(cluster: &Cluster, namespace: &str, count: u32) -> Result<()> {
 
 fn branch(page: &mut Example, cluster: &Cluster) -> Result<()> {
     let grant: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "VolumeGrant", "metadata": {"name": "staging", "namespace": "shop"}, "spec": {"to": ["staging"]}});
-    apply(cluster, "grant", &grant.to_string())?;
+    cluster.apply("grant", &grant.to_string())?;
     page.run_through("cairn branch", cluster)?;
     deploy(cluster, "staging")?;
     has_orders(cluster, "staging", 101)?;
-    typed(cluster, "delete namespace staging --wait=false")?;
+    cluster.typed("delete namespace staging --wait=false")?;
     has_orders(cluster, "shop", 101)
 }
 
@@ -151,7 +145,7 @@ fn revert(page: &mut Example, cluster: &Cluster) -> Result<()> {
 /// The PVCs belong to the `Cluster`, and are deleted with it.
 fn undelete(page: &mut Example, cluster: &Cluster) -> Result<()> {
     page.run_through("delete -n", cluster)?;
-    shows(cluster, "kubectl get pvc -n shop -o name", "pg-", 0)?;
+    cluster.shows("kubectl get pvc -n shop -o name", "pg-", 0)?;
     page.run_through("cairn undelete", cluster)?;
     deploy(cluster, "shop")?;
     has_orders(cluster, "shop", 103)

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::mistakes::await_gone;
 use super::recorders::Recorders;
-use super::typing::{apply, calmly, delete, kubectl};
+use super::typing::calmly;
 use crate::cluster::Cluster;
 
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -18,7 +18,7 @@ pub(crate) fn read(cluster: &Cluster, recorders: &Recorders, pod: &str, draw: us
     let told = recorders.written(pod);
     let by_snapshot = draw % 2 == 1;
     let source = if by_snapshot {
-        apply(cluster, &format!("{name}-snapshot"), &snapshot(&name, &claim))?;
+        cluster.apply(&format!("{name}-snapshot"), &snapshot(&name, &claim))?;
         let ready = format!("volumesnapshot/{name}");
         let ready = [
             "wait",
@@ -26,20 +26,20 @@ pub(crate) fn read(cluster: &Cluster, recorders: &Recorders, pod: &str, draw: us
             "--for=jsonpath={.status.readyToUse}=true",
             "--timeout=100s",
         ];
-        kubectl(cluster, &ready)?;
+        cluster.typed_words(&ready)?;
         format!("{{apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: {name}}}")
     } else {
         format!("{{kind: PersistentVolumeClaim, name: {claim}}}")
     };
     let size = "jsonpath={.spec.resources.requests.storage}";
-    let size = kubectl(cluster, &["get", "pvc", &claim, "-o", size])?;
+    let size = cluster.typed_words(&["get", "pvc", &claim, "-o", size])?;
     let copy = copy(&name, &source, &size);
-    apply(cluster, &name, &copy)?;
+    cluster.apply(&name, &copy)?;
     calmly(&format!("{name} has the records of {pod}"), TIMEOUT, || {
         // Nobody makes this pod again when its node is drained, or when a shutdown has ended it.
         let ended: String = format!("--field-selector=metadata.name={name},status.phase=Failed");
-        kubectl(cluster, &["delete", "pods", &ended, "--wait=false"])?;
-        apply(cluster, &name, &copy)?;
+        cluster.typed_words(&["delete", "pods", &ended, "--wait=false"])?;
+        cluster.apply(&name, &copy)?;
         let said = cluster.kubectl().args(["logs", &name]).ok()?.stdout;
         let line = said.lines().find(|line| line.starts_with("holds"));
         let line = line.with_context(|| format!("it says {said:?}"))?;
@@ -53,10 +53,10 @@ pub(crate) fn read(cluster: &Cluster, recorders: &Recorders, pod: &str, draw: us
         );
         Ok(())
     })?;
-    let volume = kubectl(cluster, &["get", "pvc", &name, "-o", "jsonpath={.spec.volumeName}"])?;
-    delete(cluster, &name)?;
+    let volume = cluster.typed_words(&["get", "pvc", &name, "-o", "jsonpath={.spec.volumeName}"])?;
+    cluster.delete(&name)?;
     if by_snapshot {
-        delete(cluster, &format!("{name}-snapshot"))?;
+        cluster.delete(&format!("{name}-snapshot"))?;
     }
     await_gone(cluster, &volume)
 }

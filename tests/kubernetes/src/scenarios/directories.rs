@@ -7,10 +7,9 @@ use serde_json::json;
 
 use super::claims::claim;
 use super::installation;
-use super::printed::{run, shows};
 use super::recorders::Recorders;
 use super::report::Report;
-use super::typing::{apply, await_fields, delete, on_node, patiently, typed, wish};
+use super::typing::patiently;
 use super::{getting_started, plugin, snapshots, upkeep, volumes};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
@@ -27,7 +26,7 @@ pub(crate) fn make_filesystems(cluster: &Cluster) -> Result<()> {
     let line: String =
         format!("truncate -s 20G /var/log/pools.ext4; mkfs.ext4 -q -E lazy_journal_init /var/log/pools.ext4; {MOUNT}");
     let mut nodes = cluster.plan.nodes.iter().filter(|node| !node.is_real);
-    nodes.try_for_each(|node| on_node(cluster, &node.name(), &line).map(drop))
+    nodes.try_for_each(|node| cluster.run_on(&node.name(), &line).map(drop))
 }
 
 pub(crate) fn prove(cluster: &Cluster, report: &mut Report) -> Result<()> {
@@ -46,8 +45,8 @@ pub(crate) fn prove(cluster: &Cluster, report: &mut Report) -> Result<()> {
         during("the whole cluster loses power", |_| power_cycle(cluster, &recorders))?;
         during("all records are read", |_| recorders.read_again(cluster))?;
         during("the pool reports a deleted file", |_| {
-            on_node(cluster, "node1", "rm /var/lib/cairn-pools/default/cairn.disk")?;
-            await_fields(cluster, POOL, CLAIMED, "DiskFailing")
+            cluster.run_on("node1", "rm /var/lib/cairn-pools/default/cairn.disk")?;
+            cluster.await_fields(POOL, CLAIMED, "DiskFailing")
         })
     })();
     recorders.count(&mut report.counts);
@@ -56,16 +55,13 @@ pub(crate) fn prove(cluster: &Cluster, report: &mut Report) -> Result<()> {
 
 fn install(cluster: &Cluster) -> Result<f64> {
     for node in cluster.nodes() {
-        on_node(cluster, &node, "rm /dev/loop[0-9]*")?;
+        cluster.run_on(&node, "rm /dev/loop[0-9]*")?;
     }
     cluster.inflict(Fault::Stop, "snapshot-controller")?;
-    run(
-        cluster,
-        "kubectl get crds -o name | grep snapshot.storage | xargs kubectl delete",
-    )?;
+    cluster.run("kubectl get crds -o name | grep snapshot.storage | xargs kubectl delete")?;
     let absent = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "virtual", "labels": {"kubernetes.io/os": "linux"}}});
-    apply(cluster, "virtual", &absent.to_string())?;
-    typed(cluster, "taint nodes --all dedicated=storage:NoSchedule")?;
+    cluster.apply("virtual", &absent.to_string())?;
+    cluster.typed("taint nodes --all dedicated=storage:NoSchedule")?;
     let small: String = installation::chart().join("values-small.yaml").display().to_string();
     let values: [&str; 3] = [
         "snapshots.controller.enabled=true",
@@ -77,15 +73,11 @@ fn install(cluster: &Cluster) -> Result<f64> {
         "  containers:",
         "  tolerations: [{key: dedicated, operator: Exists}]\n  containers:",
     );
-    apply(cluster, "tainted", &tolerant)?;
-    await_fields(cluster, "pod/tainted", "{.status.phase}", "Running")?;
-    delete(cluster, "tainted")?;
-    typed(
-        cluster,
-        &format!("taint nodes {} dedicated-", cluster.nodes().join(" ")),
-    )?;
-    shows(
-        cluster,
+    cluster.apply("tainted", &tolerant)?;
+    cluster.await_fields("pod/tainted", "{.status.phase}", "Running")?;
+    cluster.delete("tainted")?;
+    cluster.typed(&format!("taint nodes {} dedicated-", cluster.nodes().join(" ")))?;
+    cluster.shows(
         "kubectl get storagenodes -o jsonpath='{.items[*].status.volumeDevice}' | wc -w",
         "3",
         1,
@@ -95,10 +87,9 @@ fn install(cluster: &Cluster) -> Result<f64> {
 
 /// Changes whenever an engine is restarted.
 fn containers(cluster: &Cluster) -> Result<String> {
-    run(
-        cluster,
-        &format!("{ENGINES} -o jsonpath='{{.items[*].status.containerStatuses[*].containerID}}'"),
-    )
+    cluster.run(&format!(
+        "{ENGINES} -o jsonpath='{{.items[*].status.containerStatuses[*].containerID}}'"
+    ))
 }
 
 fn refuse_settings(cluster: &Cluster) -> Result<()> {
@@ -109,13 +100,9 @@ fn refuse_settings(cluster: &Cluster) -> Result<()> {
         (json!({"labels": {"no key": "a"}}), "is invalid"),
         (json!({"env": secret}), "CreateContainerConfigError"),
     ] {
-        wish(cluster, "storagecluster/cairn", &json!({"engine": engine}).to_string())?;
-        shows(cluster, status, words, 1)?;
-        wish(
-            cluster,
-            "storagecluster/cairn",
-            r#"{"engine":{"labels":null,"env":null}}"#,
-        )?;
+        cluster.wish("storagecluster/cairn", &json!({"engine": engine}).to_string())?;
+        cluster.shows(status, words, 1)?;
+        cluster.wish("storagecluster/cairn", r#"{"engine":{"labels":null,"env":null}}"#)?;
         installation::await_ready(cluster)?;
     }
     ensure!(containers(cluster)? == before, "an engine was restarted");
@@ -124,12 +111,12 @@ fn refuse_settings(cluster: &Cluster) -> Result<()> {
 
 fn grow(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
     let before: String = containers(cluster)?;
-    wish(cluster, POOL, r#"{"directory":{"size":"90%"}}"#)?;
-    await_fields(cluster, POOL, CLAIMED, "DirectoryRefused")?;
+    cluster.wish(POOL, r#"{"directory":{"size":"90%"}}"#)?;
+    cluster.await_fields(POOL, CLAIMED, "DirectoryRefused")?;
     let stall_ms: u64 = recorders.stall_ms(|| {
-        wish(cluster, POOL, r#"{"directory":{"size":"12Gi"}}"#)?;
-        shows(cluster, "kubectl cairn disk list", " 12 GiB ", NODES.into())?;
-        await_fields(cluster, POOL, CLAIMED, "AllClaimed")
+        cluster.wish(POOL, r#"{"directory":{"size":"12Gi"}}"#)?;
+        cluster.shows("kubectl cairn disk list", " 12 GiB ", NODES.into())?;
+        cluster.await_fields(POOL, CLAIMED, "AllClaimed")
     })?;
     println!("    the longest write took {stall_ms} ms");
     ensure!(containers(cluster)? == before, "an engine was restarted");
@@ -138,13 +125,12 @@ fn grow(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
 
 fn upgrade(cluster: &Cluster) -> Result<()> {
     let engine = json!({"engine": {"logFormat": "json", "overcommitPercent": 100, "scrubRateMiB": 0, "labels": {"team": "storage"}}});
-    wish(cluster, "storagecluster/cairn", &engine.to_string())?;
+    cluster.wish("storagecluster/cairn", &engine.to_string())?;
     upkeep::upgrade(cluster)?;
     installation::await_plugins(cluster)?;
-    shows(cluster, "helm get manifest cairn -n cairn-system", "SnapshotClass\n", 2)?;
-    shows(cluster, &format!("{ENGINES},team=storage"), "Running", NODES.into())?;
-    shows(
-        cluster,
+    cluster.shows("helm get manifest cairn -n cairn-system", "SnapshotClass\n", 2)?;
+    cluster.shows(&format!("{ENGINES},team=storage"), "Running", NODES.into())?;
+    cluster.shows(
         "kubectl cairn volume create large --size 20GiB 2>&1 || true",
         "overcommit limit",
         1,
@@ -160,13 +146,13 @@ fn power_cycle(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
     for node in &nodes {
         cluster.inflict(Fault::PowerOn, node)?;
         let shown: String = format!("kubectl get storagenode {node} -o jsonpath='{{.status.disks[*].state}}'");
-        shows(cluster, &shown, "is not there any more", 1)?;
-        await_fields(cluster, POOL, CLAIMED, "DirectoryRefused")?;
+        cluster.shows(&shown, "is not there any more", 1)?;
+        cluster.await_fields(POOL, CLAIMED, "DirectoryRefused")?;
         ensure!(
-            on_node(cluster, node, "ls /var/lib/cairn-pools")?.is_empty(),
+            cluster.run_on(node, "ls /var/lib/cairn-pools")?.is_empty(),
             "a new file was made"
         );
-        on_node(cluster, node, MOUNT)?;
+        cluster.run_on(node, MOUNT)?;
     }
     patiently("all volumes are healthy", || {
         let ill: Vec<String> = volumes::ill(cluster)?;

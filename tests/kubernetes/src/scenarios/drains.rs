@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::installation::{self, NAMESPACE};
 use super::node_pool::NodePool;
 use super::recorders::Recorders;
-use super::typing::{apply, await_fields, patiently, typed};
+use super::typing::patiently;
 use super::{alerts, faults, nodes, shutdown};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
@@ -48,10 +48,11 @@ pub(crate) fn prove(pool: &mut NodePool<'_>, recorders: &Recorders) -> Result<()
 }
 
 fn refuse_guard(pool: &NodePool<'_>, node: &str) -> Result<()> {
-    let own = |line: &str| typed(pool.cluster, &format!("-n {NAMESPACE} {line}"));
+    let own = |line: &str| pool.cluster.typed(&format!("-n {NAMESPACE} {line}"));
     // The new node needs its pods first.
     let newest: &String = pool.nodes.last().context("there is no node")?;
-    await_fields(pool.cluster, &format!("storagenode/{newest}"), READY, "True")?;
+    pool.cluster
+        .await_fields(&format!("storagenode/{newest}"), READY, "True")?;
     own("create quota no-pods --hard=pods=0")?;
     own("wait quota/no-pods --for=jsonpath={.status.hard.pods}=0")?;
     own(&format!("delete pod cairn-guard-{node}"))?;
@@ -70,7 +71,7 @@ fn keep_pending_guard(cluster: &Cluster, node: &str) -> Result<()> {
         "nodeName": node,
         "containers": [{"name": "guard", "image": "missing", "imagePullPolicy": "Never"}],
     }});
-    apply(cluster, "pending", &pod.to_string())?;
+    cluster.apply("pending", &pod.to_string())?;
     patiently("its eviction is refused", || {
         let drain = nodes::drain(cluster, node, "10s");
         let said: String = drain
@@ -80,14 +81,16 @@ fn keep_pending_guard(cluster: &Cluster, node: &str) -> Result<()> {
         ensure!(said.contains("cairn-guards"), "{said}");
         Ok(())
     })?;
-    typed(cluster, &format!("-n {NAMESPACE} delete pod cairn-guard-pending --now")).map(drop)
+    cluster
+        .typed(&format!("-n {NAMESPACE} delete pod cairn-guard-pending --now"))
+        .map(drop)
 }
 
 /// The first node has the approval, and nobody drains it.
 fn drain_last(pool: &NodePool<'_>, old: &[String]) -> Result<()> {
     let cluster: &Cluster = pool.cluster;
     pool.cordon(&old[..1])?;
-    await_fields(cluster, &format!("storagenode/{}", old[0]), MAY_LEAVE, "True")?;
+    cluster.await_fields(&format!("storagenode/{}", old[0]), MAY_LEAVE, "True")?;
     pool.cordon(old)?;
     pool.await_protection("VolumesAtRisk")?;
     alerts::await_firing(cluster, "VolumesAtRisk")?;
@@ -98,7 +101,7 @@ fn drain_last(pool: &NodePool<'_>, old: &[String]) -> Result<()> {
         "two nodes of a volume were drained: {}",
         refused.text()
     );
-    typed(cluster, &format!("uncordon {}", old.join(" ")))?;
+    cluster.typed(&format!("uncordon {}", old.join(" ")))?;
     pool.await_protection("NoKnownRisk")
 }
 
@@ -108,7 +111,7 @@ fn drain_dead(pool: &mut NodePool<'_>, node: &str) -> Result<()> {
     let guard = |path: &str, expected: &str| {
         patiently(&format!("the guard's {path} is {expected}"), || {
             let line: String = format!("get -n {NAMESPACE} pod/cairn-guard-{node} -o jsonpath={path}");
-            let found: String = typed(cluster, &line)?;
+            let found: String = cluster.typed(&line)?;
             ensure!(found == expected, "it is {found}");
             Ok(())
         })
@@ -121,7 +124,7 @@ fn drain_dead(pool: &mut NodePool<'_>, node: &str) -> Result<()> {
             .arg("--skip-wait-for-delete-timeout=1")
             .ok()
     })?;
-    typed(cluster, &format!("delete node {node}"))?;
+    cluster.typed(&format!("delete node {node}"))?;
     pool.nodes.retain(|own| own != node);
     patiently("its replicas are rebuilt", || {
         let is_left: bool = pool.replicas()?.iter().flatten().any(|own| own == node);
@@ -134,12 +137,9 @@ fn drain_dead(pool: &mut NodePool<'_>, node: &str) -> Result<()> {
 pub(crate) fn prove_single(cluster: &Cluster) -> Result<()> {
     let node: &String = &cluster.nodes()[0];
     installation::install(cluster, &["cluster.spec.members=1"])?;
-    typed(cluster, &format!("get -n {NAMESPACE} pdb/cairn-guard-{node}"))?;
+    cluster.typed(&format!("get -n {NAMESPACE} pdb/cairn-guard-{node}"))?;
     nodes::drain(cluster, node, "180s").ok()?;
-    typed(cluster, &format!("uncordon {node}"))?;
-    typed(
-        cluster,
-        &format!("rollout status -n {NAMESPACE} deployment/cairn-operator"),
-    )?;
+    cluster.typed(&format!("uncordon {node}"))?;
+    cluster.typed(&format!("rollout status -n {NAMESPACE} deployment/cairn-operator"))?;
     installation::await_ready(cluster)
 }

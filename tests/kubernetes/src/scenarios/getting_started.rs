@@ -5,14 +5,13 @@ use std::fs;
 use anyhow::Result;
 use cairn_tests::manual::{GETTING_STARTED, Section};
 
-use super::printed::{run, shows};
 use crate::cluster::Cluster;
 
 /// Starts the pod, whose log must then have so many dates.
 fn start_writer(cluster: &Cluster, page: &mut Section, dates: usize) -> Result<()> {
-    run(cluster, &page.command("apply")?)?;
-    run(cluster, &page.command("wait")?)?;
-    shows(cluster, &page.command("logs")?, " UTC ", dates)
+    cluster.run(&page.command("apply")?)?;
+    cluster.run(&page.command("wait")?)?;
+    cluster.shows(&page.command("logs")?, " UTC ", dates)
 }
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
@@ -24,13 +23,15 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     })?;
     let list: String = GETTING_STARTED.follow("3. Look at the volume", |page| {
         let list: String = page.command("get")?;
-        shows(cluster, &list, "default/data", 1)?;
-        shows(cluster, &page.command("volume show")?, "follower", 2).map(|()| list)
+        cluster.shows(&list, "default/data", 1)?;
+        cluster
+            .shows(&page.command("volume show")?, "follower", 2)
+            .map(|()| list)
     })?;
     GETTING_STARTED.follow("4. Replace the pod", |page| {
-        run(cluster, &page.command("delete")?)?;
+        cluster.run(&page.command("delete")?)?;
         start_writer(cluster, page, 2)
     })?;
-    GETTING_STARTED.run("5. Clean up", |line| run(cluster, line))?;
-    shows(cluster, &list, "default/data", 0)
+    GETTING_STARTED.run("5. Clean up", |line| cluster.run(line))?;
+    cluster.shows(&list, "default/data", 0)
 }

@@ -7,8 +7,7 @@ use anyhow::Result;
 use super::backups::{holds, shell};
 use super::claims::claim;
 use super::installation::NAMESPACE;
-use super::printed::shows;
-use super::typing::{apply, await_fields, kubectl, patiently, typed};
+use super::typing::patiently;
 use crate::cluster::Cluster;
 
 const SCHEDULES: &str = "apiVersion: cairn.storage/v1alpha1
@@ -28,27 +27,22 @@ const HOOKS: [&str; 3] = [
 ];
 
 pub(super) fn prove(cluster: &Cluster) -> Result<()> {
-    apply(
-        cluster,
-        "database",
-        &["tables", "log"].map(|name| claim(name, "")).join("---\n"),
-    )?;
+    cluster.apply("database", &["tables", "log"].map(|name| claim(name, "")).join("---\n"))?;
     shell(cluster, "log", "echo log >/data/word")?;
     shell(cluster, "tables", "echo new >/data/word; touch /tmp/fail")?;
-    typed(cluster, "label pvc tables app=db")?;
-    kubectl(cluster, &[&["annotate", "pod", "tables"], &HOOKS[..]].concat())?;
-    apply(cluster, "schedules", SCHEDULES)?;
-    shows(
-        cluster,
+    cluster.typed("label pvc tables app=db")?;
+    cluster.typed_words(&[&["annotate", "pod", "tables"], &HOOKS[..]].concat())?;
+    cluster.apply("schedules", SCHEDULES)?;
+    cluster.shows(
         "kubectl describe backupschedule yearly | grep -m1 hook",
         "exit code 1",
         1,
     )?;
     patiently("the second hook has run", || holds(cluster, "tables", "busy"))?;
-    await_fields(cluster, "volumesnapshots,backups.cairn.storage", "{.items}", "[]")?;
+    cluster.await_fields("volumesnapshots,backups.cairn.storage", "{.items}", "[]")?;
     shell(cluster, "tables", "rm /tmp/fail")?;
-    await_fields(cluster, "backups.cairn.storage", "{.items[*].spec.claim}", "tables")?;
-    await_fields(cluster, "volumesnapshots", "{.items[0].status.readyToUse}", "true")?;
+    cluster.await_fields("backups.cairn.storage", "{.items[*].spec.claim}", "tables")?;
+    cluster.await_fields("volumesnapshots", "{.items[0].status.readyToUse}", "true")?;
     patiently("the first hook hangs", || {
         shell(
             cluster,
@@ -56,18 +50,12 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
             "touch /tmp/hang; sleep 3; [ -f /tmp/hang ] && grep quiet /data/word",
         )
     })?;
-    typed(cluster, "delete snapshotschedule often")?;
-    typed(
-        cluster,
-        &format!("delete pods -n {NAMESPACE} -l app.kubernetes.io/component=operator --grace-period=1"),
-    )?;
+    cluster.typed("delete snapshotschedule often")?;
+    cluster.typed(&format!(
+        "delete pods -n {NAMESPACE} -l app.kubernetes.io/component=operator --grace-period=1"
+    ))?;
     patiently("the next operator runs the second hook", || {
         holds(cluster, "tables", "busy")
     })?;
-    await_fields(
-        cluster,
-        "pod/tables",
-        r"{.metadata.labels.cairn\.storage/hook-pending}",
-        "",
-    )
+    cluster.await_fields("pod/tables", r"{.metadata.labels.cairn\.storage/hook-pending}", "")
 }

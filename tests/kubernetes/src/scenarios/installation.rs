@@ -7,8 +7,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_support::root;
 use cairn_tests::manual::{GETTING_STARTED, UNINSTALL, UPGRADE};
 
-use super::printed::run;
-use super::typing::{calmly, kubectl, patiently};
+use super::typing::{calmly, patiently};
 use crate::cluster::{Cluster, DISK_MODEL};
 
 pub(crate) const NAMESPACE: &str = "cairn-system";
@@ -57,10 +56,7 @@ pub(crate) fn install_with_witness(cluster: &Cluster, values: &[&str]) -> Result
 
 /// The replica count of the chart's class, which the classes of tests have too.
 pub(crate) fn replica_count(cluster: &Cluster) -> Result<String> {
-    kubectl(
-        cluster,
-        &["get", "storageclass", "cairn", "-o", "jsonpath={.parameters.replicas}"],
-    )
+    cluster.typed_words(&["get", "storageclass", "cairn", "-o", "jsonpath={.parameters.replicas}"])
 }
 
 /// Without a selector, the pool would claim the loop devices of other programs on this machine.
@@ -101,8 +97,8 @@ fn install_with(cluster: &Cluster, chart: &Path, pool: &str, flags: &str, nodes:
     GETTING_STARTED.follow("1. Install the chart", |page| {
         page.replace(PUBLISHED, &format!("'{}'", chart.display()))?;
         page.replace(PRINTED_POOL, pool)?;
-        run(cluster, &(page.command("helm install")? + flags))?;
-        page.run_rest(|line| run(cluster, line))
+        cluster.run(&(page.command("helm install")? + flags))?;
+        page.run_rest(|line| cluster.run(line))
     })?;
     calmly("the pool is ready", TIMEOUT, || {
         let ready = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status} {.status.nodes}"#;
@@ -141,9 +137,9 @@ pub(crate) fn upgrade_engines(cluster: &Cluster, tag: &str) -> Result<()> {
         page.replace("--version VERSION", &format!("--set image.tag={tag}"))?;
         // Nobody is there to interrupt it.
         page.replace(" --watch", "")?;
-        page.run_rest(|line| run(cluster, line))
+        page.run_rest(|line| cluster.run(line))
     })?;
-    let described: String = UPGRADE.run("An upgrade is stuck", |line| run(cluster, line))?;
+    let described: String = UPGRADE.run("An upgrade is stuck", |line| cluster.run(line))?;
     ensure!(described.contains("UpToDate"), "{described}");
     await_tag(cluster, tag, cluster.running_nodes().len())
 }
@@ -163,7 +159,7 @@ pub(crate) fn await_tag(cluster: &Cluster, tag: &str, engines: usize) -> Result<
     let images: &str = "jsonpath={.items[*].spec.containers[0].image}";
     let label: &str = "app.kubernetes.io/component=engine";
     patiently(&format!("{engines} engines have the tag {tag}"), || {
-        let images: String = kubectl(cluster, &["get", "pods", "-n", NAMESPACE, "-o", images, "-l", label])?;
+        let images: String = cluster.typed_words(&["get", "pods", "-n", NAMESPACE, "-o", images, "-l", label])?;
         let new = images.split_whitespace().filter(|image| image.ends_with(tag));
         ensure!(new.count() == engines, "they are {images}");
         Ok(())
@@ -180,7 +176,7 @@ pub(crate) fn await_plugins(cluster: &Cluster) -> Result<()> {
 
 /// Removes the release. What it must leave is looked at when it is installed again.
 pub(crate) fn uninstall(cluster: &Cluster) -> Result<()> {
-    UNINSTALL.run("Uninstall and keep the data", |line| run(cluster, line))?;
+    UNINSTALL.run("Uninstall and keep the data", |line| cluster.run(line))?;
     calmly("all its pods are gone", TIMEOUT, || {
         let pods = cluster
             .kubectl()
@@ -257,6 +253,6 @@ pub(crate) fn await_ready(cluster: &Cluster) -> Result<()> {
 /// How often the containers of Cairn's current pods have been restarted.
 pub(crate) fn restarts(cluster: &Cluster) -> Result<u64> {
     let counts: &str = "jsonpath={.items[*].status.containerStatuses[*].restartCount}";
-    let counts: String = kubectl(cluster, &["get", "pods", "-n", NAMESPACE, "-o", counts])?;
+    let counts: String = cluster.typed_words(&["get", "pods", "-n", NAMESPACE, "-o", counts])?;
     counts.split_whitespace().map(|count| Ok(count.parse::<u64>()?)).sum()
 }

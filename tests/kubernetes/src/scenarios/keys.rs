@@ -8,7 +8,7 @@ use cairn_tests::Tool;
 use super::faults::all_is_well;
 use super::installation::{self, NAMESPACE};
 use super::recorders::{Recorders, uptime_ms};
-use super::typing::{kubectl, patiently, typed};
+use super::typing::patiently;
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -30,11 +30,11 @@ fn keys(cluster: &Cluster) -> Result<BTreeSet<String>> {
 /// Neither the API server nor another node has an engine's key.
 pub(crate) fn prove_private(cluster: &Cluster) -> Result<()> {
     patiently("the Secret of all engines' keys is gone", || {
-        let secrets: String = typed(cluster, &format!("get secrets -n {NAMESPACE} -o name"))?;
+        let secrets: String = cluster.typed(&format!("get secrets -n {NAMESPACE} -o name"))?;
         ensure!(!secrets.contains("cairn-engines"), "there are {secrets}");
         Ok(())
     })?;
-    let pods: String = typed(cluster, &format!("get pods -n {NAMESPACE} -l {ENGINES} -o json"))?;
+    let pods: String = cluster.typed(&format!("get pods -n {NAMESPACE} -l {ENGINES} -o json"))?;
     ensure!(pods.contains("PUBLIC KEY") && !pods.contains("PRIVATE KEY") && !pods.contains("secretName"));
     for node in cluster.running_nodes() {
         // Not the temporary files of an installation that is under way.
@@ -52,14 +52,11 @@ pub(crate) fn prove_private(cluster: &Cluster) -> Result<()> {
 /// Has all engines' certificates issued again, as the manual says.
 pub(crate) fn reissue(cluster: &Cluster) -> Result<()> {
     let line: String = format!("annotate pods -n {NAMESPACE} -l {ENGINES} cairn.storage/certificate.pem-");
-    typed(cluster, &line)?;
+    cluster.typed(&line)?;
     patiently("every running engine has a certificate again", || {
         let path: &str = r"jsonpath={range .items[*]}{.metadata.annotations.cairn\.storage/certificate\.pem}|{end}";
         let running: &str = "--field-selector=status.phase=Running";
-        let all: String = kubectl(
-            cluster,
-            &["get", "pods", "-n", NAMESPACE, "-l", ENGINES, running, "-o", path],
-        )?;
+        let all: String = cluster.typed_words(&["get", "pods", "-n", NAMESPACE, "-l", ENGINES, running, "-o", path])?;
         ensure!(
             all.split_terminator('|').all(|one| one.contains("CERTIFICATE")),
             "they have {all}"
@@ -72,12 +69,12 @@ pub(crate) fn reissue(cluster: &Cluster) -> Result<()> {
 pub(crate) fn prove_reboot(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
     let scale = |replicas: u8| {
         let line: String = format!("scale -n {NAMESPACE} deployment/cairn-operator --replicas={replicas}");
-        typed(cluster, &line)
+        cluster.typed(&line)
     };
     scale(0)?;
     let operators: String = format!("get pods -n {NAMESPACE} -l app.kubernetes.io/component=operator -o name");
     patiently("no operator runs", || {
-        ensure!(typed(cluster, &operators)?.is_empty(), "one does");
+        ensure!(cluster.typed(&operators)?.is_empty(), "one does");
         Ok(())
     })?;
     let (nodes, before): (Vec<String>, BTreeSet<String>) = (cluster.running_nodes(), keys(cluster)?);
@@ -85,8 +82,8 @@ pub(crate) fn prove_reboot(cluster: &Cluster, recorders: &Recorders) -> Result<(
         "pods -n {NAMESPACE} -l {ENGINES} --field-selector=spec.nodeName={}",
         nodes[0]
     );
-    typed(cluster, &format!("delete {first}"))?;
-    typed(cluster, &format!("wait {first} --for=condition=Ready"))?;
+    cluster.typed(&format!("delete {first}"))?;
+    cluster.typed(&format!("wait {first} --for=condition=Ready"))?;
     nodes
         .iter()
         .try_for_each(|node| cluster.inflict(Fault::PowerOff, node))?;

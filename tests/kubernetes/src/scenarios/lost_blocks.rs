@@ -9,8 +9,7 @@ use cairn_tests::command::Ran;
 use serde_json::Value;
 
 use super::plugin::{self, shell};
-use super::printed::shows;
-use super::typing::{apply, await_fields, delete, get, kubectl, patiently};
+use super::typing::patiently;
 use super::volumes::cairn;
 use super::{backups, installation};
 use crate::cluster::Cluster;
@@ -35,13 +34,13 @@ get "${home}volume?name=$VOLUME"
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     plugin::install_built(cluster)?;
     installation::install(cluster, &["preflight.enabled=false", "dashboard.enabled=true"])?;
-    apply(cluster, "rotting", include_str!("lost_blocks.yaml"))?;
-    await_fields(cluster, "pod/rotting", "{.status.phase}", "Running")?;
+    cluster.apply("rotting", include_str!("lost_blocks.yaml"))?;
+    cluster.await_fields("pod/rotting", "{.status.phase}", "Running")?;
     let write: String =
         format!("yes '{LINE}' | head -c {BLOCK} | dd of=/dev/disk bs={BLOCK} seek=5 iflag=fullblock conv=fsync");
-    kubectl(cluster, &["exec", "rotting", "--", "sh", "-c", &write])?;
+    cluster.typed_words(&["exec", "rotting", "--", "sh", "-c", &write])?;
 
-    let volume: String = get(cluster, "pvc/rotting", "{.spec.volumeName}")?;
+    let volume: String = cluster.get("pvc/rotting", "{.spec.volumeName}")?;
     let shown: Value = cairn(cluster, &format!("volume show {volume}"))?;
     let field = |name: &str| shown["replicas"][0][name].as_str().context("it has no replica");
     patiently("the block is on the disk", || corrupt(cluster, field("node")?))?;
@@ -61,11 +60,11 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         Ok(())
     })?;
 
-    kubectl(cluster, &["exec", "rotting", "--", "sh", "-c", &write])?;
+    cluster.typed_words(&["exec", "rotting", "--", "sh", "-c", &write])?;
     let reason: &str = r#"{.items[0].status.conditions[?(@.type=="Healthy")].reason}"#;
     patiently("the loss has ended", || {
         let path: String = format!("jsonpath={reason}");
-        let found: String = kubectl(cluster, &["get", "volumes.cairn.storage", "-A", "-o", &path])?;
+        let found: String = cluster.typed_words(&["get", "volumes.cairn.storage", "-A", "-o", &path])?;
         ensure!(found == "Healthy", "it is '{found}'");
         Ok(())
     })?;
@@ -75,38 +74,34 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
 /// The engines cannot see these problems.
 fn diagnose_objects(cluster: &Cluster) -> Result<()> {
     let scale = |replicas: &str| {
-        kubectl(
-            cluster,
-            &[
-                "scale",
-                "-n",
-                "cairn-system",
-                "deployment/cairn-backup",
-                "--replicas",
-                replicas,
-            ],
-        )
+        cluster.typed_words(&[
+            "scale",
+            "-n",
+            "cairn-system",
+            "deployment/cairn-backup",
+            "--replicas",
+            replicas,
+        ])
     };
     let await_problems = |times: usize| {
         let mut ids = ["BackupWorkerDown:", "BackupTargetNotReady:"].into_iter();
-        ids.try_for_each(|id| shows(cluster, "kubectl cairn status 2>&1 || true", id, times))
+        ids.try_for_each(|id| cluster.shows("kubectl cairn status 2>&1 || true", id, times))
     };
     scale("0")?;
-    apply(
-        cluster,
+    cluster.apply(
         "target",
         &backups::target("typo", "http://127.0.0.1:9/typo").to_string(),
     )?;
     await_problems(1)?;
     scale("1")?;
-    delete(cluster, "target")?;
+    cluster.delete("target")?;
     await_problems(0)
 }
 
 fn await_event(cluster: &Cluster, reason: &str) -> Result<()> {
     let selector: String = format!("involvedObject.kind=PersistentVolumeClaim,reason={reason}");
     let events: String = patiently(&format!("the PVC has the event {reason}"), || {
-        let events: String = kubectl(cluster, &["get", "events", "--field-selector", &selector])?;
+        let events: String = cluster.typed_words(&["get", "events", "--field-selector", &selector])?;
         ensure!(events.contains("rotting"), "{events}");
         Ok(events)
     })?;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 
 use super::plugin::shell;
-use super::typing::{apply, await_fields, delete, get, kubectl, patiently};
+use super::typing::patiently;
 use crate::cluster::Cluster;
 
 /// A `kubectl` that kills its caller when neither the old claim nor the new one exists.
@@ -16,7 +16,7 @@ const TREACHEROUS: &str =
 
 /// A namespace that admits no pod which can see `trusted.*` attributes needs the flag that drops them.
 fn refuses_blind_copy(cluster: &Cluster) -> Result<()> {
-    let label = |label: &str| kubectl(cluster, &["label", "--overwrite", "namespace", "default", label]);
+    let label = |label: &str| cluster.typed_words(&["label", "--overwrite", "namespace", "default", label]);
     let line: &str = "kubectl cairn migrate data-mover-0 --dry-run";
     label("pod-security.kubernetes.io/enforce=baseline")?;
     patiently("the migration is refused", || {
@@ -42,9 +42,9 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         patiently(script, || {
             cluster.kubectl().args(["exec", "mover-0", "--", "true"]).ok()
         })
-        .and_then(|_| kubectl(cluster, &["exec", "mover-0", "--", "sh", "-ec", script]))
+        .and_then(|_| cluster.typed_words(&["exec", "mover-0", "--", "sh", "-ec", script]))
     };
-    apply(cluster, "migration", include_str!("migration.yaml"))?;
+    cluster.apply("migration", include_str!("migration.yaml"))?;
     let look: &str = "cd /data; md5sum table; stat -c '%u %g %a %h %Y' table";
     let before: String = in_pod(&format!(
         "cd /data; head -c 3000000 /dev/urandom >table; chown 70:71 table; chmod 600 table; {look}"
@@ -62,10 +62,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     )
     .arg(dir)
     .run()?;
-    let left: String = kubectl(
-        cluster,
-        &["get", "pvc/data-mover-0", "pod/mover-0", "--ignore-not-found"],
-    )?;
+    let left: String = cluster.typed_words(&["get", "pvc/data-mover-0", "pod/mover-0", "--ignore-not-found"])?;
     ensure!(left.is_empty(), "there is {left}, after {}", killed.text());
     ensure!(
         shell(cluster, "kubectl cairn migrate data-mover-0 --abort").run()?.code == Some(4),
@@ -75,23 +72,20 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
 
     ensure!(in_pod(look)? == before, "the file has changed");
     in_pod("cd /data; test \"$(head -n $(cat last) log)\" = \"$(seq $(cat last))\" -a -s last")?;
-    await_fields(
-        cluster,
+    cluster.await_fields(
         "pv/local",
         "{.status.phase} {.spec.persistentVolumeReclaimPolicy}",
         "Released Retain",
     )?;
-    let volume: String = get(cluster, "pvc/data-mover-0", "{.spec.volumeName}")?;
+    let volume: String = cluster.get("pvc/data-mover-0", "{.spec.volumeName}")?;
     shell(cluster, &format!("kubectl cairn volume show {volume}")).ok()?;
     // The claim has kept its owner, and goes with it. The volume stays until somebody asks for its deletion.
-    delete(cluster, "migration")?;
-    await_fields(cluster, &format!("pv/{volume}"), "{.status.phase}", "Released")?;
+    cluster.delete("migration")?;
+    cluster.await_fields(&format!("pv/{volume}"), "{.status.phase}", "Released")?;
     shell(cluster, &format!("kubectl cairn volume show {volume}")).ok()?;
     let reclaim: &str = r#"{"spec":{"persistentVolumeReclaimPolicy":"Delete"}}"#;
-    kubectl(cluster, &["patch", "pv", &volume, "-p", reclaim])?;
-    kubectl(
-        cluster,
-        &["wait", "--for=delete", "--timeout=100s", &format!("pv/{volume}")],
-    )
-    .map(drop)
+    cluster.typed_words(&["patch", "pv", &volume, "-p", reclaim])?;
+    cluster
+        .typed_words(&["wait", "--for=delete", "--timeout=100s", &format!("pv/{volume}")])
+        .map(drop)
 }

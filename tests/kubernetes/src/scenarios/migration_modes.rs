@@ -5,7 +5,7 @@ use cairn_support::progress;
 use serde_json::{Value, json};
 
 use super::plugin::shell;
-use super::typing::{apply, await_fields, delete, get, kubectl, on_node, patiently};
+use super::typing::patiently;
 use crate::cluster::Cluster;
 
 /// Appends numbers to a file. It notes the last one when it is evicted, and fails after a start if any is missing.
@@ -77,8 +77,8 @@ fn migrate(cluster: &Cluster, node: &str, mode: Mode, path: &str) -> Result<()> 
     let name: &str = mode.name();
     let (pod, claim): (&str, &str) = (&format!("{name}-0"), &format!("data-{name}-0"));
     let in_pod = |script: &str| {
-        patiently("the pod runs", || kubectl(cluster, &["exec", pod, "--", "true"]))?;
-        kubectl(cluster, &["exec", pod, "--", "sh", "-ec", script])
+        patiently("the pod runs", || cluster.typed_words(&["exec", pod, "--", "true"]))?;
+        cluster.typed_words(&["exec", pod, "--", "sh", "-ec", script])
     };
     let (fill, look, class, check): (&str, &str, &str, &str) = match mode {
         Mode::Raw => (
@@ -98,14 +98,8 @@ fn migrate(cluster: &Cluster, node: &str, mode: Mode, path: &str) -> Result<()> 
             r#"cd /data; test -s last -a "$(head -n $(cat last) log)" = "$(seq $(cat last))""#,
         ),
     };
-    apply(cluster, name, &mode.manifest(node, path))?;
-    let modes = || {
-        get(
-            cluster,
-            &format!("pvc/{claim}"),
-            "{.spec.accessModes} {.spec.volumeMode}",
-        )
-    };
+    cluster.apply(name, &mode.manifest(node, path))?;
+    let modes = || cluster.get(&format!("pvc/{claim}"), "{.spec.accessModes} {.spec.volumeMode}");
     let before: String = in_pod(&format!("{fill}; {look}"))? + &modes()?;
     let line: String = format!("kubectl cairn migrate {claim} --class {class}");
     if before.contains("ReadWriteOncePod") && before.contains("Filesystem") {
@@ -115,29 +109,24 @@ fn migrate(cluster: &Cluster, node: &str, mode: Mode, path: &str) -> Result<()> 
     shell(cluster, &format!("{line} --yes")).ok()?;
     let after: String = in_pod(&format!("{check}; {look}"))? + &modes()?;
     ensure!(after == before, "it was {before}, and is {after}");
-    let volume: String = get(cluster, &format!("pvc/{claim}"), "{.spec.volumeName}")?;
-    await_fields(
-        cluster,
-        &format!("pv/{volume}"),
-        "{.spec.csi.driver}",
-        "csi.cairn.storage",
-    )?;
+    let volume: String = cluster.get(&format!("pvc/{claim}"), "{.spec.volumeName}")?;
+    cluster.await_fields(&format!("pv/{volume}"), "{.spec.csi.driver}", "csi.cairn.storage")?;
     if mode == Mode::ReadWriteMany {
         in_pod("grep -q ' /data nfs4 ' /proc/mounts")?;
     }
-    delete(cluster, name)
+    cluster.delete(name)
 }
 
 /// Needs `kubectl cairn`, and for the last mode a node with an NFS client.
 pub(crate) fn prove(cluster: &Cluster, node: &str, modes: &[Mode]) -> Result<()> {
-    apply(cluster, "small-sectors", SMALL_SECTORS)?;
+    cluster.apply("small-sectors", SMALL_SECTORS)?;
     modes.iter().try_for_each(|mode| {
         let place: String = format!("/var/lib/kubelet/local-{}", mode.name());
         let make: String = match mode {
             Mode::Raw => format!("rm -f {place}; truncate -s 64M {place}; losetup --find --show {place}"),
             Mode::ReadWriteOncePod | Mode::ReadWriteMany => format!("rm -rf {place}; mkdir {place}; echo {place}"),
         };
-        let path: String = on_node(cluster, node, &make)?;
+        let path: String = cluster.run_on(node, &make)?;
         progress::during(&format!("a PVC is migrated: {mode:?}"), |_| {
             migrate(cluster, node, *mode, path.trim())
         })

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::recorders::SINGLE;
-use super::typing::{apply, await_fields, get, kubectl, patiently, wish};
+use super::typing::patiently;
 use super::volumes::cairn;
 use crate::cluster::Cluster;
 
@@ -13,7 +13,7 @@ pub(crate) const POOL: &str = "cold";
 const CLAIM: &str = "pvc/data-single-0";
 
 fn volume(cluster: &Cluster) -> Result<String> {
-    get(cluster, CLAIM, "{.spec.volumeName}")
+    cluster.get(CLAIM, "{.spec.volumeName}")
 }
 
 fn shell(cluster: &Cluster, words: &str) -> Result<()> {
@@ -40,7 +40,7 @@ pub(crate) fn fill(cluster: &Cluster) -> Result<u64> {
 
 /// After [`fill`] it grows to its class's limit, and what was deleted goes back to the pool.
 pub(crate) fn await_room(cluster: &Cluster, before: u64) -> Result<()> {
-    await_fields(cluster, CLAIM, "{.spec.resources.requests.storage}", "512Mi")?;
+    cluster.await_fields(CLAIM, "{.spec.resources.requests.storage}", "512Mi")?;
     patiently("the filesystem is larger", || {
         shell(cluster, "test $(($(stat -f -c '%b * %S' /data) >> 20)) -gt 400")
     })?;
@@ -60,38 +60,34 @@ pub(crate) fn move_to(cluster: &Cluster, node: &str) -> Result<()> {
         "driverName": "csi.cairn.storage",
         "parameters": {"pool": POOL},
     });
-    apply(cluster, "attributes", &class.to_string())?;
-    wish(cluster, CLAIM, &json!({"volumeAttributesClassName": POOL}).to_string())?;
+    cluster.apply("attributes", &class.to_string())?;
+    cluster.wish(CLAIM, &json!({"volumeAttributesClassName": POOL}).to_string())?;
     let mirror = format!("volumes.cairn.storage/{}", volume(cluster)?);
-    wish(cluster, &mirror, r#"{"iops":5000}"#)?;
+    cluster.wish(&mirror, r#"{"iops":5000}"#)?;
     let path: &str = "{.status.pool} {.status.replicas[*].node} {.status.iops} {.status.orphanedSince}{.status.health}";
-    await_fields(cluster, &mirror, path, &format!("{POOL} {node} 5000 healthy"))
+    cluster.await_fields(&mirror, path, &format!("{POOL} {node} 5000 healthy"))
 }
 
 /// Everything that Kubernetes has of it is deleted, and it is still there, as an orphan.
 pub(crate) fn orphan(cluster: &Cluster) -> Result<()> {
     let name: String = volume(cluster)?;
     let mirror = format!("volumes.cairn.storage/{name}");
-    kubectl(
-        cluster,
-        &[
-            "delete",
-            "--ignore-not-found",
-            "statefulset/single",
-            CLAIM,
-            &format!("pv/{name}"),
-            &mirror,
-        ],
-    )?;
+    cluster.typed_words(&[
+        "delete",
+        "--ignore-not-found",
+        "statefulset/single",
+        CLAIM,
+        &format!("pv/{name}"),
+        &mirror,
+    ])?;
     patiently("its mirror is back, and calls it an orphan", || {
         ensure!(
-            !get(cluster, &mirror, "{.status.orphanedSince}")?.is_empty(),
+            !cluster.get(&mirror, "{.status.orphanedSince}")?.is_empty(),
             "it does not"
         );
         Ok(())
     })?;
-    await_fields(
-        cluster,
+    cluster.await_fields(
         &mirror,
         "{.status.claim} {.status.health}",
         "default/data-single-0 healthy",

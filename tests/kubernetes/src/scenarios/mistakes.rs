@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::installation::{self, NAMESPACE};
-use super::typing::{apply, calmly, delete, kubectl};
+use super::typing::calmly;
 use crate::cluster::Cluster;
 use crate::scenarios::installation::replica_count;
 
@@ -117,23 +117,20 @@ pub(crate) fn make(cluster: &Cluster, number: usize, meanwhile: Meanwhile<'_>) -
 fn change(cluster: &Cluster, spec: &str) -> Result<()> {
     let patch = format!(r#"{{"spec":{spec}}}"#);
     let args = ["patch", "storagecluster", "cairn", "--type=merge", "--patch", &patch];
-    kubectl(cluster, &args)?;
+    cluster.typed_words(&args)?;
     Ok(())
 }
 
 /// The storage does not need it to run. The next upgrade brings it back.
 fn delete_operator(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
-    kubectl(
-        cluster,
-        &[
-            "delete",
-            "deployment",
-            "cairn-operator",
-            "--namespace",
-            NAMESPACE,
-            "--ignore-not-found",
-        ],
-    )?;
+    cluster.typed_words(&[
+        "delete",
+        "deployment",
+        "cairn-operator",
+        "--namespace",
+        NAMESPACE,
+        "--ignore-not-found",
+    ])?;
     sleep(UNNOTICED);
     let result = meanwhile();
     let engines = [
@@ -145,7 +142,7 @@ fn delete_operator(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
         "-o",
         "name",
     ];
-    kubectl(cluster, &engines)?;
+    cluster.typed_words(&engines)?;
     installation::upgrade(cluster, &[])?;
     result
 }
@@ -153,38 +150,32 @@ fn delete_operator(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
 /// Pods go elsewhere, the engine stays.
 fn taint_node(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
     let node = cluster.running_nodes().pop().unwrap_or_default();
-    kubectl(
-        cluster,
-        &["taint", "node", &node, "--overwrite", "maintenence=now:NoExecute"],
-    )?;
+    cluster.typed_words(&["taint", "node", &node, "--overwrite", "maintenence=now:NoExecute"])?;
     sleep(UNNOTICED);
     let result = meanwhile();
-    kubectl(cluster, &["taint", "node", &node, "maintenence-"])?;
+    cluster.typed_words(&["taint", "node", &node, "maintenence-"])?;
     result
 }
 
 /// The mount fails, and gives back what it took: once the option is right, another node gets the volume.
 fn mistype_option(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
-    apply(cluster, "typo", &TYPO.replace("COUNT", &replica_count(cluster)?))?;
+    cluster.apply("typo", &TYPO.replace("COUNT", &replica_count(cluster)?))?;
     let nodes = cluster.running_nodes();
-    apply(cluster, "typo-first", &pod_with_typo(&nodes[0]))?;
+    cluster.apply("typo-first", &pod_with_typo(&nodes[0]))?;
     calmly("the pod says why it does not start", TIMEOUT, || {
         let of = "--field-selector=involvedObject.name=typo,reason=FailedMount";
-        let events = kubectl(cluster, &["get", "events", of, "-o", "name"])?;
+        let events = cluster.typed_words(&["get", "events", of, "-o", "name"])?;
         ensure!(!events.is_empty(), "it has no such event");
         Ok(())
     })?;
-    kubectl(cluster, &["delete", "pod", "typo", "--ignore-not-found"])?;
-    let volume = kubectl(cluster, &["get", "pvc", "typo", "-o", "jsonpath={.spec.volumeName}"])?;
+    cluster.typed_words(&["delete", "pod", "typo", "--ignore-not-found"])?;
+    let volume = cluster.typed_words(&["get", "pvc", "typo", "-o", "jsonpath={.spec.volumeName}"])?;
     let right = r#"{"spec":{"mountOptions":["noatime"]}}"#;
-    kubectl(cluster, &["patch", "pv", &volume, "--patch", right])?;
-    apply(cluster, "typo-second", &pod_with_typo(&nodes[1]))?;
-    kubectl(
-        cluster,
-        &["wait", "pod/typo", "--for=condition=Ready", "--timeout=100s"],
-    )?;
-    delete(cluster, "typo-second")?;
-    delete(cluster, "typo")?;
+    cluster.typed_words(&["patch", "pv", &volume, "--patch", right])?;
+    cluster.apply("typo-second", &pod_with_typo(&nodes[1]))?;
+    cluster.typed_words(&["wait", "pod/typo", "--for=condition=Ready", "--timeout=100s"])?;
+    cluster.delete("typo-second")?;
+    cluster.delete("typo")?;
     await_gone(cluster, &volume)?;
     meanwhile()
 }
@@ -206,29 +197,26 @@ spec:
 
 /// What is promised is not what is used: the pool takes further claims.
 fn claim_too_much(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
-    apply(cluster, "huge", HUGE)?;
+    cluster.apply("huge", HUGE)?;
     sleep(UNNOTICED);
-    apply(cluster, "next", NEXT)?;
+    cluster.apply("next", NEXT)?;
     let bound = [
         "wait",
         "pvc/next",
         "--for=jsonpath={.status.phase}=Bound",
         "--timeout=100s",
     ];
-    kubectl(cluster, &bound)?;
-    kubectl(
-        cluster,
-        &["wait", "storagepool/default", "--for=condition=Ready", "--timeout=100s"],
-    )?;
-    delete(cluster, "huge")?;
-    delete(cluster, "next")?;
+    cluster.typed_words(&bound)?;
+    cluster.typed_words(&["wait", "storagepool/default", "--for=condition=Ready", "--timeout=100s"])?;
+    cluster.delete("huge")?;
+    cluster.delete("next")?;
     meanwhile()
 }
 
 /// Waits until a volume is deleted.
 pub(crate) fn await_gone(cluster: &Cluster, volume: &str) -> Result<()> {
     calmly(&format!("{volume} is gone"), TIMEOUT, || {
-        let left = kubectl(cluster, &["get", "pv", volume, "--ignore-not-found", "-o", "name"])?;
+        let left = cluster.typed_words(&["get", "pv", volume, "--ignore-not-found", "-o", "name"])?;
         ensure!(left.is_empty(), "it is there");
         Ok(())
     })

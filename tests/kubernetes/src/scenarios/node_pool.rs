@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::typing::{await_fields, kubectl, patiently, typed};
+use super::typing::patiently;
 use super::{faults, nodes, volumes};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
@@ -42,7 +42,7 @@ impl<'a> NodePool<'a> {
     pub(super) fn label(&mut self, label: Option<&'static str>) -> Result<()> {
         let old: Option<String> = std::mem::replace(&mut self.label, label).map(|key| format!("{key}-"));
         for change in old.into_iter().chain(label.map(|key| format!("{key}=storage"))) {
-            typed(self.cluster, &format!("label nodes --all {change}"))?;
+            self.cluster.typed(&format!("label nodes --all {change}"))?;
         }
         Ok(())
     }
@@ -68,7 +68,7 @@ impl<'a> NodePool<'a> {
         for node in new {
             faults::takes_pods(self.cluster, node)?;
             if let Some(key) = self.label {
-                typed(self.cluster, &format!("label node {node} {key}=storage"))?;
+                self.cluster.typed(&format!("label node {node} {key}=storage"))?;
             }
             self.nodes.push(node.clone());
         }
@@ -88,7 +88,7 @@ impl<'a> NodePool<'a> {
     }
 
     pub(super) fn cordon(&self, nodes: &[String]) -> Result<()> {
-        typed(self.cluster, &format!("cordon {}", nodes.join(" "))).map(drop)
+        self.cluster.typed(&format!("cordon {}", nodes.join(" "))).map(drop)
     }
 
     /// Drains a node that leaves for good. When the drain ends, nothing may be left there.
@@ -117,7 +117,7 @@ impl<'a> NodePool<'a> {
     /// Those of the nodes that autoscalers are told to keep, because they have replicas.
     pub(super) fn kept(&self, nodes: &[String]) -> Result<Vec<String>> {
         let path: &str = r"jsonpath={.items[?(@.metadata.annotations.karpenter\.sh/do-not-disrupt)].metadata.name}";
-        let kept: String = kubectl(self.cluster, &["get", "nodes", "-o", path])?;
+        let kept: String = self.cluster.typed_words(&["get", "nodes", "-o", path])?;
         let kept = kept.split(' ').map(str::to_owned);
         Ok(kept.filter(|node| nodes.contains(node)).collect())
     }
@@ -147,6 +147,6 @@ impl<'a> NodePool<'a> {
     /// Waits until the StorageCluster's condition `Protected` has this reason.
     pub(super) fn await_protection(&self, reason: &str) -> Result<()> {
         let path: &str = r#"{.status.conditions[?(@.type=="Protected")].reason}"#;
-        await_fields(self.cluster, "storagecluster/cairn", path, reason)
+        self.cluster.await_fields("storagecluster/cairn", path, reason)
     }
 }

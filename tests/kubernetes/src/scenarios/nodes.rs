@@ -8,7 +8,7 @@ use cairn_tests::{Tool, wait};
 use super::faults::{all_is_well, node_of, takes_pods};
 use super::installation::NAMESPACE;
 use super::recorders::Recorders;
-use super::typing::{calmly, patiently, typed};
+use super::typing::{calmly, patiently};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -49,19 +49,16 @@ fn end_guard(cluster: &Cluster, node: &str) -> Result<()> {
     let guard: String = format!("-n {NAMESPACE} pod/cairn-guard-{node}");
     let running = |other_than: &str| {
         calmly("the guard runs", TIMEOUT, || {
-            let state: String = typed(
-                cluster,
-                &format!("get {guard} -o jsonpath={{.metadata.uid}},{{.status.phase}}"),
-            )?;
+            let state: String =
+                cluster.typed(&format!("get {guard} -o jsonpath={{.metadata.uid}},{{.status.phase}}"))?;
             ensure!(state.ends_with(",Running") && state != other_than, "it is {state}");
             Ok(state)
         })
     };
     let before: String = running("")?;
-    typed(
-        cluster,
-        &format!(r#"patch {guard} --type=merge -p {{"spec":{{"activeDeadlineSeconds":1}}}}"#),
-    )?;
+    cluster.typed(&format!(
+        r#"patch {guard} --type=merge -p {{"spec":{{"activeDeadlineSeconds":1}}}}"#
+    ))?;
     running(&before).map(drop)
 }
 
@@ -148,7 +145,7 @@ fn ready(cluster: &Cluster) -> Result<String> {
 
 /// Deletes the Node of a machine that is gone, and its pods, as Kubernetes would a minute later.
 pub(crate) fn forget(cluster: &Cluster, node: &str) -> Result<()> {
-    typed(cluster, &format!("delete node {node} --ignore-not-found"))?;
+    cluster.typed(&format!("delete node {node} --ignore-not-found"))?;
     let pods: String = format!("pods --all-namespaces --field-selector=spec.nodeName={node}");
-    typed(cluster, &format!("delete {pods} --force --wait=false")).map(drop)
+    cluster.typed(&format!("delete {pods} --force --wait=false")).map(drop)
 }

@@ -7,10 +7,8 @@ use anyhow::{Result, bail, ensure};
 use cairn_support::progress::during;
 
 use super::claims::claim;
-use super::printed::shows;
 use super::recorders::Recorders;
 use super::report::Report;
-use super::typing::{self, apply, await_fields, typed};
 use super::{faults, installation, plugin, shutdown};
 use crate::cluster::faults::Fault;
 use crate::cluster::{CONTROL_PROGRAMS, Cluster, DNS};
@@ -26,7 +24,7 @@ pub(crate) fn prove(cluster: &Cluster, minutes: u32, report: &mut Report) -> Res
     report.install_s = during("helm install", |_| installation::install(cluster, &[]))?;
     let recorders: Recorders = during("four recorders", |_| Recorders::start(cluster))?;
     let result: Result<()> = (|| {
-        let ids: String = typed(cluster, NODE_IDS)?;
+        let ids: String = cluster.typed(NODE_IDS)?;
         during("all nodes shut down gracefully, with their pods running", |_| {
             shutdown::shut_down(cluster, &cluster.nodes())?;
             stop_control_plane(cluster)
@@ -38,7 +36,7 @@ pub(crate) fn prove(cluster: &Cluster, minutes: u32, report: &mut Report) -> Res
             nodes.iter().try_for_each(|node| cluster.inflict(Fault::PowerOff, node))
         })?;
         start(cluster, &recorders, apart)?;
-        ensure!(typed(cluster, NODE_IDS)? == ids, "a node has returned as a new one");
+        ensure!(cluster.typed(NODE_IDS)? == ids, "a node has returned as a new one");
         during("all records are read", |_| recorders.read_again(cluster))
     })();
     recorders.count(&mut report.counts);
@@ -77,9 +75,9 @@ fn start(cluster: &Cluster, recorders: &Recorders, apart: Duration) -> Result<()
     })?;
     during("DNS returns, and a new PVC is used", |_| {
         cluster.inflict(Fault::Start, DNS)?;
-        apply(cluster, "new", &claim("new", ""))?;
-        await_fields(cluster, "pod/new", "{.status.phase}", "Running")?;
-        typing::delete(cluster, "new")
+        cluster.apply("new", &claim("new", ""))?;
+        cluster.await_fields("pod/new", "{.status.phase}", "Running")?;
+        cluster.delete("new")
     })?;
     during(&format!("{last} returns"), |_| {
         sleep(apart.saturating_sub(began.elapsed()));
@@ -90,7 +88,7 @@ fn start(cluster: &Cluster, recorders: &Recorders, apart: Duration) -> Result<()
         nodes.iter().try_for_each(|node| faults::takes_pods(cluster, node))?;
         faults::all_is_well(cluster)?;
         installation::await_ready(cluster)?;
-        shows(cluster, "kubectl cairn status 2>&1 || true", "All is well", 1)?;
+        cluster.shows("kubectl cairn status 2>&1 || true", "All is well", 1)?;
         recorders.await_all()
     })
 }

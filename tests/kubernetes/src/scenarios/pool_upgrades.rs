@@ -10,7 +10,7 @@ use super::installation::NAMESPACE;
 use super::node_pool::{NodePool, SIZE};
 use super::recorders::Recorders;
 use super::report::Report;
-use super::typing::{apply, delete, kubectl, patiently, typed};
+use super::typing::patiently;
 use super::{alerts, faults, nodes};
 use crate::cluster::Cluster;
 
@@ -161,10 +161,8 @@ fn aks(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
 /// The old nodes are tainted together, and replaced one by one. Their Machines are in another cluster.
 fn cluster_api(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
     let names: String = old.join(" ");
-    typed(
-        pool.cluster,
-        &format!("taint nodes {names} --overwrite {OUTDATED}:PreferNoSchedule"),
-    )?;
+    pool.cluster
+        .typed(&format!("taint nodes {names} --overwrite {OUTDATED}:PreferNoSchedule"))?;
     surge(pool, old)
 }
 
@@ -174,8 +172,8 @@ fn claim(cluster: &Cluster, node: &str, spec: &Value, conditions: &Value) -> Res
         "apiVersion": "karpenter.sh/v1", "kind": "NodeClaim", "metadata": {"name": "oldest"}, "spec": spec,
         "status": {"nodeName": node, "conditions": conditions},
     });
-    apply(cluster, "node-claims", NODE_CLAIMS)?;
-    apply(cluster, "node-claim", &claim.to_string())
+    cluster.apply("node-claims", NODE_CLAIMS)?;
+    cluster.apply("node-claim", &claim.to_string())
 }
 
 fn report_expiry(pool: &mut NodePool<'_>) -> Result<()> {
@@ -184,18 +182,18 @@ fn report_expiry(pool: &mut NodePool<'_>) -> Result<()> {
     claim(pool.cluster, &pool.nodes[0], &limits, &json!([]))?;
     pool.await_protection("NodesExpire")?;
     alerts::await_firing(pool.cluster, "NodesExpire")?;
-    delete(pool.cluster, "node-claim")?;
+    pool.cluster.delete("node-claim")?;
     pool.await_protection("NoKnownRisk")
 }
 
 /// Taints nodes as Karpenter does before it drains them.
 fn disrupt(cluster: &Cluster, nodes: &[String]) -> Result<()> {
     let names: String = nodes.join(" ");
-    typed(
-        cluster,
-        &format!("taint nodes {names} --overwrite karpenter.sh/disrupted:NoSchedule"),
-    )
-    .map(drop)
+    cluster
+        .typed(&format!(
+            "taint nodes {names} --overwrite karpenter.sh/disrupted:NoSchedule"
+        ))
+        .map(drop)
 }
 
 /// Consolidation passes over annotated nodes. It removes a new one that it has found empty, which may be getting replicas by then.
@@ -225,7 +223,7 @@ fn karpenter(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
     disrupt(cluster, drifted)?;
     pool.drain(&drifted[0])?;
     pool.delete(drifted)?;
-    delete(cluster, "node-claim")?;
+    cluster.delete("node-claim")?;
     disrupt(cluster, expired)?;
     pool.await_protection("VolumesAtRisk")?;
     for _ in expired {
@@ -256,5 +254,5 @@ fn provision(pool: &mut NodePool<'_>, served: &str) -> Result<String> {
 fn placeholder(pool: &NodePool<'_>, path: &str) -> Result<String> {
     let output: String = format!("--output=jsonpath={path}");
     let pod: [&str; 4] = ["get", "pod/cairn-placeholder", "--ignore-not-found", &output];
-    kubectl(pool.cluster, &[&pod[..], &["-n", NAMESPACE]].concat())
+    pool.cluster.typed_words(&[&pod[..], &["-n", NAMESPACE]].concat())
 }

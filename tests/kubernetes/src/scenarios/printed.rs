@@ -32,28 +32,30 @@ fn is_transient(error: &str) -> bool {
     TRANSIENT.iter().any(|words| error.contains(words))
 }
 
-/// Returns the standard output. `kubectl` is repeated after a transient failure, since the manual's timeouts are not for an overloaded machine.
-pub(super) fn run(cluster: &Cluster, line: &str) -> Result<String> {
-    // Only the outer error is retried.
-    let once = || -> Result<Result<String>> {
-        match shell(cluster, line).dir(&cluster.commands()).ok() {
-            Err(error) if line.starts_with("kubectl ") && is_transient(&format!("{error:#}")) => Err(error),
-            ended => Ok(ended.map(|ran| ran.stdout)),
-        }
-    };
-    once().or_else(|error| {
-        println!("    repeated: {error:#}");
-        patiently(line, once)
-    })?
-}
+impl Cluster {
+    /// Returns the standard output. `kubectl` is repeated after a transient failure, since the manual's timeouts are not for an overloaded machine.
+    pub(super) fn run(&self, line: &str) -> Result<String> {
+        // Only the outer error is retried.
+        let once = || -> Result<Result<String>> {
+            match shell(self, line).dir(&self.commands()).ok() {
+                Err(error) if line.starts_with("kubectl ") && is_transient(&format!("{error:#}")) => Err(error),
+                ended => Ok(ended.map(|ran| ran.stdout)),
+            }
+        };
+        once().or_else(|error| {
+            println!("    repeated: {error:#}");
+            patiently(line, once)
+        })?
+    }
 
-/// Repeats a command until its output has `text` so many times.
-pub(super) fn shows(cluster: &Cluster, line: &str, text: &str, times: usize) -> Result<()> {
-    patiently(&format!("`{line}` shows '{text}' {times} times"), || {
-        let shown: String = run(cluster, line)?;
-        ensure!(shown.matches(text).count() == times, "{shown}");
-        Ok(())
-    })
+    /// Repeats a command until its output has `text` so many times.
+    pub(super) fn shows(&self, line: &str, text: &str, times: usize) -> Result<()> {
+        patiently(&format!("`{line}` shows '{text}' {times} times"), || {
+            let shown: String = self.run(line)?;
+            ensure!(shown.matches(text).count() == times, "{shown}");
+            Ok(())
+        })
+    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::{Tool, wait};
 
 use super::stall;
-use super::typing::{apply, calmly, kubectl};
+use super::typing::calmly;
 use crate::cluster::pod_logs::PodLogs;
 use crate::cluster::{Cluster, patience};
 
@@ -88,7 +88,7 @@ impl Recorders {
 
     /// Other pods, which run the scripts of the ConfigMap `recorder`.
     pub(crate) fn start_with(cluster: &Cluster, manifest: &str, pods: &[&'static str]) -> Result<Self> {
-        apply(cluster, "recorders", &[SCRIPTS, manifest].join("---\n"))?;
+        cluster.apply("recorders", &[SCRIPTS, manifest].join("---\n"))?;
         let recorders = Self {
             kubectl: cluster.commands().join("kubectl"),
             told: Arc::default(),
@@ -109,7 +109,7 @@ impl Recorders {
 
     /// Adds the pods of a manifest.
     pub(crate) fn add(&self, cluster: &Cluster, name: &str, manifest: &str, pods: &[&'static str]) -> Result<()> {
-        apply(cluster, name, manifest)?;
+        cluster.apply(name, manifest)?;
         for pod in pods {
             self.follow(pod);
         }
@@ -161,7 +161,11 @@ impl Recorders {
 
     /// Starts each pod anew, so that it reads all its records.
     pub(crate) fn read_again(&self, cluster: &Cluster) -> Result<()> {
-        self.restarted_by(|| kubectl(cluster, &["delete", "pods", "-l", "test=records", "--wait=false"]).map(drop))
+        self.restarted_by(|| {
+            cluster
+                .typed_words(&["delete", "pods", "-l", "test=records", "--wait=false"])
+                .map(drop)
+        })
     }
 
     /// Does something, and waits until each pod has started anew, read its records and written another.
@@ -253,13 +257,13 @@ impl Recorders {
         let before = calmly(&format!("{pod} answers"), TIMEOUT, size)?;
         let claim = format!("data-{pod}");
         let asked = "jsonpath={.spec.resources.requests.storage}";
-        let asked = kubectl(cluster, &["get", "pvc", &claim, "-o", asked])?;
+        let asked = cluster.typed_words(&["get", "pvc", &claim, "-o", asked])?;
         let mebibytes: u64 = asked.trim_end_matches("Mi").parse().context("a claim in other units")?;
         let larger = format!(
             r#"{{"spec":{{"resources":{{"requests":{{"storage":"{}Mi"}}}}}}}}"#,
             mebibytes + 192
         );
-        kubectl(cluster, &["patch", "pvc", &claim, "--patch", &larger])?;
+        cluster.typed_words(&["patch", "pvc", &claim, "--patch", &larger])?;
         calmly("the filesystem is larger", TIMEOUT, || {
             // The kubelet looks at a pod's volumes about once a minute, or when the pod changes.
             let note = format!("test-grown={}", uptime_ms()? / 3000);

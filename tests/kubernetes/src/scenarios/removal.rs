@@ -3,8 +3,6 @@
 use anyhow::{Result, ensure};
 use cairn_tests::manual::UNINSTALL;
 
-use super::printed::{run, shows};
-use super::typing::{on_node, typed};
 use crate::cluster::Cluster;
 
 /// The cluster-scoped objects of the chart and the operator, and their marks on nodes.
@@ -13,22 +11,19 @@ const TRACES: &str = "kubectl get namespaces,crds,csidrivers,clusterroles,cluste
     kubectl get nodes -o jsonpath='{.items[*].metadata.labels} {.items[*].spec.taints}'";
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
-    typed(
-        cluster,
-        "delete statefulsets,pods,volumesnapshots,pvc --all --now --wait=false",
-    )?;
-    shows(cluster, "kubectl get pvc,volumeattachments -o name", "/", 0)?;
-    typed(cluster, "delete persistentvolumes --all")?;
+    cluster.typed("delete statefulsets,pods,volumesnapshots,pvc --all --now --wait=false")?;
+    cluster.shows("kubectl get pvc,volumeattachments -o name", "/", 0)?;
+    cluster.typed("delete persistentvolumes --all")?;
     let nodes: Vec<String> = cluster.running_nodes();
     UNINSTALL.follow("Remove Cairn completely", |page| {
-        let disks: String = run(cluster, &page.command("disk list")?)?;
+        let disks: String = cluster.run(&page.command("disk list")?)?;
         ensure!(disks.matches("/dev/").count() >= nodes.len(), "{disks}");
         for words in ["helm uninstall", "delete namespace", "delete crd"] {
-            run(cluster, &page.command(words)?)?;
+            cluster.run(&page.command(words)?)?;
         }
         // As after a failover: one node has the taint, and the others have not.
         let fence: String = format!("taint node {} --overwrite cairn.storage/fenced:NoSchedule", nodes[0]);
-        typed(cluster, &fence)?;
+        cluster.typed(&fence)?;
         page.replace("NODE", &nodes.join(" "))?;
         // On these nodes the directories are mount points, which can only be emptied.
         page.replace(
@@ -36,11 +31,11 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
             "/var/lib/cairn/* /var/lib/cairn-pools/*",
         )?;
         page.run_rest(|line| match line.starts_with("kubectl ") {
-            true => run(cluster, line),
-            false => nodes.iter().map(|node| on_node(cluster, node, line)).collect(),
+            true => cluster.run(line),
+            false => nodes.iter().map(|node| cluster.run_on(node, line)).collect(),
         })
     })?;
-    let left: String = run(cluster, TRACES)?;
+    let left: String = cluster.run(TRACES)?;
     let left: Vec<&str> = left.split(['\n', ',']).filter(|part| part.contains("cairn")).collect();
     ensure!(left.is_empty(), "these are left: {left:?}");
     Ok(())

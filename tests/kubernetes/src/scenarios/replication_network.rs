@@ -7,8 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::backups::{holds, shell};
 use super::installation::{NAMESPACE, await_ready};
-use super::printed::shows;
-use super::typing::{apply, await_fields, delete, get, patiently, wish};
+use super::typing::patiently;
 use crate::cluster::Cluster;
 
 const CLUSTER: &str = "storagecluster/cairn";
@@ -80,55 +79,46 @@ fn sent_bytes(cluster: &Cluster) -> Result<[f64; 2]> {
 
 fn change_over(cluster: &Cluster) -> Result<()> {
     let engines_on_it = |count: usize| {
-        shows(
-            cluster,
+        cluster.shows(
             &format!("kubectl get pods -n {NAMESPACE} -l app.kubernetes.io/component=engine -o yaml"),
             "network = [\"10.93.0.",
             count,
         )
     };
     let condition = |field: &str, expected: &str| {
-        await_fields(
-            cluster,
+        cluster.await_fields(
             CLUSTER,
             &format!(r#"{{.status.conditions[?(@.type=="UpToDate")].{field}}}"#),
             expected,
         )
     };
     // Only the last node lacks it, and no engine is replaced.
-    wish(
-        cluster,
-        CLUSTER,
-        r#"{"replicationNetwork": ["10.93.0.8/30", "10.93.0.12/32"]}"#,
-    )?;
-    shows(
-        cluster,
+    cluster.wish(CLUSTER, r#"{"replicationNetwork": ["10.93.0.8/30", "10.93.0.12/32"]}"#)?;
+    cluster.shows(
         &format!("kubectl get {CLUSTER} -o json | grep -om1 'keeps the old one.*10.93.0.8'"),
         "keeps the old one",
         1,
     )?;
     engines_on_it(0)?;
-    wish(
-        cluster,
+    cluster.wish(
         CLUSTER,
         r#"{"replicationNetwork": ["10.93.0.0/24"], "pauseUpgradeAfter": 1}"#,
     )?;
     condition("reason", "UpgradePaused").and_then(|()| engines_on_it(1))?;
-    wish(cluster, CLUSTER, r#"{"replicationNetwork": null}"#)?;
+    cluster.wish(CLUSTER, r#"{"replicationNetwork": null}"#)?;
     condition("status", "True").and_then(|()| engines_on_it(0))?;
-    wish(
-        cluster,
+    cluster.wish(
         CLUSTER,
         r#"{"replicationNetwork": ["10.93.0.0/24"], "pauseUpgradeAfter": null}"#,
     )?;
     engines_on_it(cluster.nodes().len()).and_then(|()| await_ready(cluster))?;
-    shows(cluster, &format!("kubectl get pods -n {NAMESPACE}"), "relay", 0)?;
-    await_fields(cluster, "pod/db-0", "{.status.containerStatuses[0].restartCount}", "0")
+    cluster.shows(&format!("kubectl get pods -n {NAMESPACE}"), "relay", 0)?;
+    cluster.await_fields("pod/db-0", "{.status.containerStatuses[0].restartCount}", "0")
 }
 
 pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     plug_in(cluster)?;
-    apply(cluster, "db", WRITER)?;
+    cluster.apply("db", WRITER)?;
     shell(cluster, "db-0", "echo kept >/data/word; sync")?;
     change_over(cluster)?;
     let before: [f64; 2] = sent_bytes(cluster)?;
@@ -147,7 +137,7 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         second > 512e6 && first < second / 100.0,
         "replication uses the first interfaces"
     );
-    let (node, begun): (String, Instant) = (get(cluster, "pod/db-0", "{.spec.nodeName}")?, Instant::now());
+    let (node, begun): (String, Instant) = (cluster.get("pod/db-0", "{.spec.nodeName}")?, Instant::now());
     let index: usize = cluster
         .nodes()
         .iter()
@@ -155,7 +145,7 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         .context("no such node")?;
     set_cable(cluster, index, "down")?;
     patiently("the pod has moved", || {
-        ensure!(get(cluster, "pod/db-0", "{.spec.nodeName}")? != node, "it is on {node}");
+        ensure!(cluster.get("pod/db-0", "{.spec.nodeName}")? != node, "it is on {node}");
         shell(cluster, "db-0", "dd if=/data/word of=/data/copy conv=fsync")
     })?;
     println!(
@@ -163,12 +153,11 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         begun.elapsed()
     );
     holds(cluster, "db-0", "kept")?;
-    shows(
-        cluster,
+    cluster.shows(
         "kubectl describe pvc data-db-0 | grep -om1 'Warning *VolumesDegraded'",
         "VolumesDegraded",
         1,
     )?;
     set_cable(cluster, index, "up")?;
-    await_ready(cluster).and_then(|()| delete(cluster, "db"))
+    await_ready(cluster).and_then(|()| cluster.delete("db"))
 }

@@ -6,8 +6,6 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::manual::DISASTER_RECOVERY;
 use cairn_tests::s3;
 
-use super::printed::run;
-use super::typing::apply;
 use crate::cluster::Cluster;
 
 /// Imports the oldest backup of a volume as the VolumeSnapshot `rescue`, in a manifest of that name.
@@ -16,31 +14,31 @@ pub(super) fn import(cluster: &Cluster, target: &str, volume: &str) -> Result<()
         page.replace("shop", "default")?;
         page.replace("vault", target)?;
         ensure!(
-            !run(cluster, &page.command("get backups")?)?.is_empty(),
+            !cluster.run(&page.command("get backups")?)?.is_empty(),
             "no Backup is listed"
         );
-        let listed: String = run(cluster, &page.command("backup list")?)?;
+        let listed: String = cluster.run(&page.command("backup list")?)?;
         let handle: Option<&str> = listed.split_whitespace().find(|word| word.contains(volume));
         page.replace(
             "TARGET/VOLUME@NAME",
             handle.with_context(|| format!("no backup of {volume}: {listed}"))?,
         )?;
-        apply(cluster, "rescue", &page.file()?)
+        cluster.apply("rescue", &page.file()?)
     })
 }
 
 /// Restores all PVCs with only the manifest of the BackupTarget `vault`, and its recovery key in base64.
 pub(super) fn all_claims(cluster: &Cluster, target: &str, recovery_key: &str) -> Result<()> {
     fs::write(cluster.commands().join("target.yaml"), target)?;
-    run(cluster, &format!("echo {recovery_key} | base64 -d >vault.key"))?;
+    cluster.run(&format!("echo {recovery_key} | base64 -d >vault.key"))?;
     DISASTER_RECOVERY.follow("Restore a lost cluster from backups", |page| {
         page.replace("KEY_ID=...", &format!("KEY_ID={}", s3::KEY_ID))?;
         page.replace("ACCESS_KEY=...", &format!("ACCESS_KEY={}", s3::SECRET))?;
         for words in ["create secret", "apply", "wait"] {
-            run(cluster, &page.command(words)?)?;
+            cluster.run(&page.command(words)?)?;
         }
         page.skip("kubectl create namespace shop", "the PVCs are in the namespace default")?;
         page.replace("shop", "default")?;
-        page.run_rest(|line| run(cluster, line)).map(drop)
+        page.run_rest(|line| cluster.run(line)).map(drop)
     })
 }

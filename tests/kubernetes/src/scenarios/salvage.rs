@@ -13,7 +13,6 @@ use serde_json::Value;
 use super::faults::node_of;
 use super::plugin::shell;
 use super::recorders::{Recorders, uptime_ms};
-use super::typing::{get, kubectl};
 use super::{keys, reinstallation};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
@@ -25,7 +24,7 @@ const EXPORT_PAGE: &str = include_str!("../../../../docs/operations/disk-export.
 
 /// Runs the manual's commands for each PVC and these lost nodes.
 fn salvage(cluster: &Cluster, lost: &[String]) -> Result<()> {
-    let claims: String = get(cluster, "pvc", "{.items[*].metadata.name}")?;
+    let claims: String = cluster.get("pvc", "{.items[*].metadata.name}")?;
     let run = |line: &str| -> Result<String> { Ok(shell(cluster, &format!("kubectl {line}")).ok()?.stdout) };
     DISASTER_RECOVERY.follow("Salvage after a permanent quorum loss", |page| {
         run(&page.command("cluster salvage")?)?;
@@ -93,9 +92,9 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     export(cluster, &survivor)?;
     salvage(cluster, &lost)?;
     let (written, since_ms): (u64, u64) = (recorders.written(POD), uptime_ms()?);
-    kubectl(cluster, &["delete", "pod", POD, "--wait=false"])?;
+    cluster.typed_words(&["delete", "pod", POD, "--wait=false"])?;
     recorders.await_start(POD, since_ms)?;
-    let phase: String = get(cluster, &format!("pvc/data-{POD}"), "{.status.phase}")?;
+    let phase: String = cluster.get(&format!("pvc/data-{POD}"), "{.status.phase}")?;
     println!(
         "    {} of {written} records were lost, and the claim is {phase}",
         recorders.lost(POD)

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_support::progress;
 use serde_json::{Value, json};
 
-use super::typing::{calmly, kubectl, typed};
+use super::typing::calmly;
 use super::{installation, requests};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
@@ -48,8 +48,7 @@ fn measure(cluster: &Cluster, numbers: Range<usize>) -> Result<[usize; 2]> {
 
 /// A node without an operator, whose loss would change how many of them ask.
 fn bystander(cluster: &Cluster) -> Result<String> {
-    let hosts: String = typed(
-        cluster,
+    let hosts: String = cluster.typed(
         "-n cairn-system get pods -l app.kubernetes.io/component=operator -o jsonpath={.items[*].spec.nodeName}",
     )?;
     cluster
@@ -74,15 +73,10 @@ fn add_nodes(cluster: &Cluster, numbers: Range<usize>) -> Result<()> {
             &file,
             json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string(),
         )?;
-        kubectl(cluster, &["apply", "--server-side", "-f", &file])?;
+        cluster.typed_words(&["apply", "--server-side", "-f", &file])?;
     }
     calmly("each node has a StorageNode, and none changes", MINUTE * 30, || {
-        let versions = || {
-            typed(
-                cluster,
-                "get storagenodes -o jsonpath={.items[*].metadata.resourceVersion}",
-            )
-        };
+        let versions = || cluster.typed("get storagenodes -o jsonpath={.items[*].metadata.resourceVersion}");
         let before: String = versions()?;
         sleep(MINUTE / 2);
         let shown: usize = before.split(' ').count();

@@ -8,8 +8,8 @@ use cairn_tests::manual::example;
 use serde_json::{Value, json};
 
 use super::migration_modes::{self, Mode};
-use super::typing::{apply, await_fields, get, kubectl, patiently, typed, wish};
-use super::{installation, plugin, printed, shared_filesystem, volumes};
+use super::typing::patiently;
+use super::{installation, plugin, shared_filesystem, volumes};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -24,20 +24,17 @@ fn start(cluster: &Cluster, node: &str) -> Result<()> {
         "containers": [{"name": "guest", "image": "busybox:stable", "command": ["sleep", "3600"], "volumeDevices": [{"name": "disk", "devicePath": "/dev/disk"}]}],
         "volumes": [{"name": "disk", "persistentVolumeClaim": {"claimName": "vm-disk"}}],
     }});
-    apply(cluster, node, &pod.to_string())
+    cluster.apply(node, &pod.to_string())
 }
 
 /// Checks who wrote the first sector last, and writes the pod's name there.
 fn write(cluster: &Cluster, pod: &str, last: &str) -> Result<()> {
-    await_fields(cluster, &format!("pod/{pod}"), "{.status.phase}", "Running")?;
+    cluster.await_fields(&format!("pod/{pod}"), "{.status.phase}", "Running")?;
     // BusyBox aligns only buffers of a page or more, and silently reads the cache with others.
-    let found: String = typed(
-        cluster,
-        &format!("exec {pod} -- dd if=/dev/disk bs=4096 count=1 iflag=direct"),
-    )?;
+    let found: String = cluster.typed(&format!("exec {pod} -- dd if=/dev/disk bs=4096 count=1 iflag=direct"))?;
     ensure!(found.trim_end_matches('\0') == last, "{pod} reads {found:?}");
     let script: String = format!("printf {pod} | dd of=/dev/disk bs=512 conv=sync,fsync");
-    kubectl(cluster, &["exec", pod, "--", "sh", "-c", &script]).map(drop)
+    cluster.typed_words(&["exec", pod, "--", "sh", "-c", &script]).map(drop)
 }
 
 fn await_sharers(cluster: &Cluster, volume: &str, sharers: &Value) -> Result<()> {
@@ -54,7 +51,7 @@ fn migrate(cluster: &Cluster, volume: &str) -> Result<()> {
         write(cluster, node, last)?;
     }
     await_sharers(cluster, volume, &json!(["node2", "node1"]))?;
-    typed(cluster, "delete pod node2")?;
+    cluster.typed("delete pod node2")?;
     write(cluster, "node1", "node2")?;
     start(cluster, "node3")?;
     write(cluster, "node3", "node1")?;
@@ -62,22 +59,18 @@ fn migrate(cluster: &Cluster, volume: &str) -> Result<()> {
     await_sharers(cluster, volume, &json!(["node3"]))?;
     write(cluster, "node3", "node3")?;
     cluster.inflict(Fault::PowerOn, "node1")?;
-    typed(cluster, "delete pod node3")?;
+    cluster.typed("delete pod node3")?;
     await_sharers(cluster, volume, &Value::Null)
 }
 
 fn export(cluster: &Cluster, volume: &str) -> Result<()> {
     for line in ISCSI.lines().filter(|line| line.starts_with("    kubectl")) {
-        printed::run(
-            cluster,
-            &line.trim().replace("$SECRET", SECRET).replace("$VOLUME", volume),
-        )?;
+        cluster.run(&line.trim().replace("$SECRET", SECRET).replace("$VOLUME", volume))?;
     }
     let object: &str = &format!("cvol/{volume}");
     for index in 0..3 {
         patiently("a portal serves the pods' data", || {
-            let place: String = get(
-                cluster,
+            let place: String = cluster.get(
                 object,
                 &format!("{{.status.iscsi.portals[{index}]}}/{{.status.iscsi.target}}"),
             )?;
@@ -88,8 +81,8 @@ fn export(cluster: &Cluster, volume: &str) -> Result<()> {
                 .ok()
         })?;
     }
-    wish(cluster, object, r#"{"iscsi": {"enabled": false}}"#)?;
-    await_fields(cluster, object, "{.status.iscsi}", "")?;
+    cluster.wish(object, r#"{"iscsi": {"enabled": false}}"#)?;
+    cluster.await_fields(object, "{.status.iscsi}", "")?;
     start(cluster, "node2")?;
     write(cluster, "node2", "node3")
 }
@@ -100,13 +93,9 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         installation::install(cluster, &["iscsi.secretNames={chap}", shared_filesystem::ENABLED])
     })?;
     progress::during("a ReadWriteMany filesystem", |_| shared_filesystem::prove(cluster))?;
-    apply(
-        cluster,
-        "vm-disk",
-        &example::file("kubernetes/kubevirt.md", "vm-disk.yaml")?,
-    )?;
-    await_fields(cluster, "pvc/vm-disk", "{.status.phase}", "Bound")?;
-    let volume: String = get(cluster, "pvc/vm-disk", "{.spec.volumeName}")?;
+    cluster.apply("vm-disk", &example::file("kubernetes/kubevirt.md", "vm-disk.yaml")?)?;
+    cluster.await_fields("pvc/vm-disk", "{.status.phase}", "Bound")?;
+    let volume: String = cluster.get("pvc/vm-disk", "{.spec.volumeName}")?;
     progress::during("a ReadWriteMany block volume", |_| migrate(cluster, &volume))?;
     progress::during("the same volume over iSCSI", |_| export(cluster, &volume))?;
     plugin::install_built(cluster)?;

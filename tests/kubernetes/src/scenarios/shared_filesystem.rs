@@ -9,7 +9,7 @@ use cairn_support::target_dir;
 use cairn_tests::manual::example;
 use serde_json::{Value, json};
 
-use super::typing::{apply, await_fields, get, patiently, typed};
+use super::typing::patiently;
 use super::{faults, volumes};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
@@ -33,7 +33,7 @@ fn fail_over(cluster: &Cluster, volume: &str) -> Result<()> {
     cluster.inflict(Fault::PowerOff, node)?;
     patiently("the dead node's pod is deleted", || {
         ensure!(
-            typed(cluster, "get pods -o name")? == format!("pod/{}", PODS[0]),
+            cluster.typed("get pods -o name")? == format!("pod/{}", PODS[0]),
             "not yet"
         );
         Ok(())
@@ -43,13 +43,12 @@ fn fail_over(cluster: &Cluster, volume: &str) -> Result<()> {
     })?;
     ensure!(shown["fenced_mounts"] == json!([node]), "{shown}");
     cluster.inflict(Fault::PowerOn, node)?;
-    await_fields(cluster, &format!("node/{node}"), "{.spec.taints[*].key}", "")?;
+    cluster.await_fields(&format!("node/{node}"), "{.spec.taints[*].key}", "")?;
     faults::all_is_well(cluster)
 }
 
 pub(super) fn prove(cluster: &Cluster) -> Result<()> {
-    apply(
-        cluster,
+    cluster.apply(
         "uploads",
         &example::file("kubernetes/shared-filesystems.md", "uploads.yaml")?,
     )?;
@@ -60,10 +59,10 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
             "containers": [{"name": "web", "image": "busybox:stable", "command": ["sleep", "3600"], "volumeMounts": [{"name": "files", "mountPath": "/files"}]}],
             "volumes": [{"name": "files", "persistentVolumeClaim": {"claimName": "uploads"}}],
         }});
-        apply(cluster, node, &pod.to_string())?;
+        cluster.apply(node, &pod.to_string())?;
     }
-    await_fields(cluster, "pvc/uploads", "{.status.phase}", "Bound")?;
-    let volume: String = get(cluster, "pvc/uploads", "{.spec.volumeName}")?;
+    cluster.await_fields("pvc/uploads", "{.status.phase}", "Bound")?;
+    let volume: String = cluster.get("pvc/uploads", "{.spec.volumeName}")?;
     patiently("a file server has the volume", || {
         let shown: Value = volumes::cairn(cluster, &format!("volume show {volume}"))?;
         ensure!(shown["attached_to"].to_string().contains("file-server.node"), "{shown}");
@@ -72,10 +71,12 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     for pod in PODS {
         patiently("the pod has reached the file server", || {
             if has_nfs_client() {
-                typed(cluster, &format!("exec {pod} -- touch /files/{pod}"))?;
-                return typed(cluster, &format!("exec {} -- cat /files/{pod}", PODS[0])).map(drop);
+                cluster.typed(&format!("exec {pod} -- touch /files/{pod}"))?;
+                return cluster
+                    .typed(&format!("exec {} -- cat /files/{pod}", PODS[0]))
+                    .map(drop);
             }
-            let events: String = typed(cluster, &format!("events --for pod/{pod}"))?;
+            let events: String = cluster.typed(&format!("events --for pod/{pod}"))?;
             ensure!(events.contains("has no NFS 4.1 client"), "{events}");
             Ok(())
         })?;
@@ -84,9 +85,9 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         cairn_skip::skip("the pods' mounts need an NFS client in the kernel: `modprobe nfsv4`");
     }
     fail_over(cluster, &volume)?;
-    typed(cluster, "delete pod/node1 pvc/uploads")?;
+    cluster.typed("delete pod/node1 pvc/uploads")?;
     patiently("the volume is deleted", || {
-        ensure!(!typed(cluster, "get pv")?.contains(&volume), "not yet");
+        ensure!(!cluster.typed("get pv")?.contains(&volume), "not yet");
         Ok(())
     })
 }

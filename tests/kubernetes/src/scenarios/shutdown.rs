@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::faults::{run_on, signal_on, takes_pods};
 use super::installation::NAMESPACE;
-use super::typing::{patiently, typed};
+use super::typing::patiently;
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -35,17 +35,13 @@ pub(crate) fn reboot_gracefully(cluster: &Cluster, node: &str) -> Result<()> {
         let own: String = format!("-n {NAMESPACE} --field-selector=spec.nodeName={node}");
         let phases = |component: &str| {
             let label: String = format!("app.kubernetes.io/component={component}");
-            typed(
-                cluster,
-                &format!("get pods {own} -l {label} -o jsonpath={{.items[*].status.phase}}"),
-            )
+            cluster.typed(&format!(
+                "get pods {own} -l {label} -o jsonpath={{.items[*].status.phase}}"
+            ))
         };
         let (engine, guard): (String, String) = (phases("engine")?, phases("guard")?);
         // A node without disks has neither a guard nor a budget.
-        let budget: String = typed(
-            cluster,
-            &format!("get -n {NAMESPACE} pdb/cairn-guard-{node} --ignore-not-found"),
-        )?;
+        let budget: String = cluster.typed(&format!("get -n {NAMESPACE} pdb/cairn-guard-{node} --ignore-not-found"))?;
         ensure!(
             engine == "Running" && (guard == "Running" || budget.is_empty()),
             "the engine is '{engine}', and the guard '{guard}'"
@@ -57,10 +53,10 @@ pub(crate) fn reboot_gracefully(cluster: &Cluster, node: &str) -> Result<()> {
 
 /// Shuts these nodes down at the same time.
 pub(super) fn shut_down(cluster: &Cluster, nodes: &[String]) -> Result<()> {
-    typed(
-        cluster,
-        &format!("taint node {} --overwrite {TAINT}:NoSchedule", nodes.join(" ")),
-    )?;
+    cluster.typed(&format!(
+        "taint node {} --overwrite {TAINT}:NoSchedule",
+        nodes.join(" ")
+    ))?;
     nodes.iter().try_for_each(|node| end_ordinary_pods(cluster, node))?;
     nodes.iter().try_for_each(|node| {
         end_critical_pods(cluster, node)?;
@@ -76,10 +72,7 @@ pub(super) fn admit_pods(cluster: &Cluster, node: &str) -> Result<()> {
 /// The node's pods that have not ended.
 fn living_pods(cluster: &Cluster, node: &str) -> Result<Vec<Value>> {
     let living: String = format!("spec.nodeName={node},status.phase!=Failed,status.phase!=Succeeded");
-    let listed: String = typed(
-        cluster,
-        &format!("get pods --all-namespaces --field-selector={living} -o json"),
-    )?;
+    let listed: String = cluster.typed(&format!("get pods --all-namespaces --field-selector={living} -o json"))?;
     let listed: Value = serde_json::from_str(&listed)?;
     listed["items"].as_array().cloned().context("there is no list of pods")
 }

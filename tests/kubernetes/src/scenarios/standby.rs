@@ -8,8 +8,7 @@ use serde_json::{Value, json};
 use super::backups::{holds, shell};
 use super::claims::claim;
 use super::installation::NAMESPACE;
-use super::printed::{run, shows};
-use super::typing::{apply, await_fields, delete, get, patiently, typed};
+use super::typing::patiently;
 use crate::cluster::Cluster;
 
 const COPY: &str = "apiVersion: cairn.storage/v1alpha1
@@ -19,7 +18,7 @@ spec: {target: vault, initialRole: Primary, claims: {matchLabels: {app: db}}, in
 ";
 
 fn remote(cluster: &Cluster, words: &str) -> Result<String> {
-    typed(cluster, &format!("exec -n {NAMESPACE} remote -- cairn {words}"))
+    cluster.typed(&format!("exec -n {NAMESPACE} remote -- cairn {words}"))
 }
 
 fn start_remote(cluster: &Cluster, url: &str) -> Result<()> {
@@ -39,7 +38,7 @@ fn start_remote(cluster: &Cluster, url: &str) -> Result<()> {
         }],
         "volumes": [{"name": "state", "emptyDir": {}}, {"name": "key", "secret": {"secretName": "cairn-backup"}}],
     }});
-    apply(cluster, "remote", &pod.to_string())?;
+    cluster.apply("remote", &pod.to_string())?;
     patiently("the other cluster runs", || remote(cluster, "volume list"))?;
     remote(
         cluster,
@@ -49,35 +48,30 @@ fn start_remote(cluster: &Cluster, url: &str) -> Result<()> {
 }
 
 pub(super) fn prove(cluster: &Cluster, url: &str) -> Result<()> {
-    apply(cluster, "copy", COPY)?;
+    cluster.apply("copy", COPY)?;
     start_remote(cluster, url)?;
     patiently("the copy is ready", || {
         remote(cluster, "copy run vault/default.db --once --replicas 1")?;
-        run(
-            cluster,
-            "sleep 2; kubectl get volumecopy db -o wide | tee /dev/stderr | grep 'Primary.*Replicating'",
-        )
+        cluster.run("sleep 2; kubectl get volumecopy db -o wide | tee /dev/stderr | grep 'Primary.*Replicating'")
     })?;
     shell(cluster, "tables", "echo last >/data/word")?;
     ensure!(
-        run(cluster, "kubectl cairn copy demote vault/default.db").is_err(),
+        cluster.run("kubectl cairn copy demote vault/default.db").is_err(),
         "a pod uses it"
     );
-    typed(cluster, "delete pod tables --grace-period=1")?;
+    cluster.typed("delete pod tables --grace-period=1")?;
     patiently("it is demoted", || {
-        run(cluster, "kubectl cairn copy demote vault/default.db")
+        cluster.run("kubectl cairn copy demote vault/default.db")
     })?;
     remote(cluster, "copy promote vault/default.db")?;
 
-    let volume: String = get(cluster, "pvc/tables", "{.spec.volumeName}")?;
-    typed(cluster, "delete volumesnapshots --all")?;
-    typed(cluster, "delete pvc tables")?;
-    run(
-        cluster,
-        &format!("kubectl cairn volume delete {volume} --force --snapshots --now"),
-    )?;
-    await_fields(
-        cluster,
+    let volume: String = cluster.get("pvc/tables", "{.spec.volumeName}")?;
+    cluster.typed("delete volumesnapshots --all")?;
+    cluster.typed("delete pvc tables")?;
+    cluster.run(&format!(
+        "kubectl cairn volume delete {volume} --force --snapshots --now"
+    ))?;
+    cluster.await_fields(
         "persistentvolumes",
         &format!("{{.items[?(@.metadata.name==\"{volume}\")].kind}}"),
         "",
@@ -87,29 +81,22 @@ pub(super) fn prove(cluster: &Cluster, url: &str) -> Result<()> {
     patiently("the other cluster is demoted", || {
         remote(cluster, "copy demote vault/default.db")
     })?;
-    shows(cluster, "kubectl get pvc -l app=db", "Bound", 1)?;
-    apply(
-        cluster,
-        "pod",
-        claim("tables", "").split_once("---\n").unwrap_or_default().1,
-    )?;
+    cluster.shows("kubectl get pvc -l app=db", "Bound", 1)?;
+    cluster.apply("pod", claim("tables", "").split_once("---\n").unwrap_or_default().1)?;
     patiently("the pod waits", || {
-        run(cluster, "kubectl describe pod tables | grep -E 'standby|its copy'")
+        cluster.run("kubectl describe pod tables | grep -E 'standby|its copy'")
     })?;
-    println!("{}", run(cluster, "kubectl cairn copy promote vault/default.db")?);
+    println!("{}", cluster.run("kubectl cairn copy promote vault/default.db")?);
     holds(cluster, "tables", "last")?;
-    let address: String = typed(
-        cluster,
-        &format!(
-            "get pods -n {NAMESPACE} -l app.kubernetes.io/component=backup -o jsonpath={{.items[0].status.podIP}}"
-        ),
-    )?;
+    let address: String = cluster.typed(&format!(
+        "get pods -n {NAMESPACE} -l app.kubernetes.io/component=backup -o jsonpath={{.items[0].status.podIP}}"
+    ))?;
     shell(
         cluster,
         "s3",
         &format!("wget -qO- http://{address}:7413/metrics | grep 'cairn_copy_standby.*[}}] [1-9]'"),
     )?;
-    delete(cluster, "copy")?;
-    run(cluster, "kubectl cairn copy delete vault/default.db")?;
-    delete(cluster, "remote")
+    cluster.delete("copy")?;
+    cluster.run("kubectl cairn copy delete vault/default.db")?;
+    cluster.delete("remote")
 }

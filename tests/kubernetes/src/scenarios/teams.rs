@@ -8,8 +8,7 @@ use cairn_support::progress;
 use super::backups::{holds, shell};
 use super::claims::{claim, only_claim};
 use super::installation::NAMESPACE;
-use super::printed::{run, shows};
-use super::typing::{apply, await_fields, delete, get, patiently, typed};
+use super::typing::patiently;
 use super::{alerts, backups, installation, plugin, replication_network};
 use crate::cluster::Cluster;
 
@@ -29,8 +28,7 @@ spec: {volumes: 10, pools: {default: 1Ti}, classes: [immediate]}
 ";
 
 fn class(cluster: &Cluster, name: &str, rest: &str) -> Result<()> {
-    apply(
-        cluster,
+    cluster.apply(
         "class",
         &format!(
             "apiVersion: storage.k8s.io/v1\nkind: StorageClass\nmetadata: {{name: {name}}}\nprovisioner: csi.cairn.storage\n{rest}"
@@ -44,56 +42,41 @@ fn of_class(manifest: &str, class: &str) -> String {
 
 /// A claim and a pod that are called like their class.
 fn start(cluster: &Cluster, name: &str) -> Result<()> {
-    apply(cluster, name, &of_class(&claim(name, ""), name))
+    cluster.apply(name, &of_class(&claim(name, ""), name))
 }
 
 fn quotas(cluster: &Cluster) -> Result<()> {
-    typed(cluster, "create namespace shop")?;
-    apply(cluster, "quota", QUOTA)?;
-    shows(cluster, "kubectl get storagequota -n shop", "True", 1)?;
+    cluster.typed("create namespace shop")?;
+    cluster.apply("quota", QUOTA)?;
+    cluster.shows("kubectl get storagequota -n shop", "True", 1)?;
     let claims: Vec<String> = (0..100)
         .map(|number| only_claim(&format!("c{number}, namespace: shop, labels: {{team: till}}"), ""))
         .collect();
-    apply(cluster, "hundred", &of_class(&claims.join("---\n"), "immediate"))?;
-    shows(
-        cluster,
+    cluster.apply("hundred", &of_class(&claims.join("---\n"), "immediate"))?;
+    cluster.shows(
         "kubectl get events -n shop | grep -F '(used 10, requested 1, limit 10)' | grep -o 'claim/c[0-9]*' | sort -u",
         "claim/",
         90,
     )?;
-    shows(cluster, "kubectl get pvc -n shop", "Bound", 10)?;
+    cluster.shows("kubectl get pvc -n shop", "Bound", 10)?;
     println!("  of 100 claims against a quota for 10, 10 are bound, and 90 have an event with use and limit");
-    shows(
-        cluster,
-        "kubectl get storagequota -n shop -o yaml",
-        "volumes: 10 of 10",
-        1,
-    )?;
+    cluster.shows("kubectl get storagequota -n shop -o yaml", "volumes: 10 of 10", 1)?;
     patiently("another class is refused", || {
-        run(
-            cluster,
-            &format!(
-                "echo '{}' | kubectl create --dry-run=server -n shop -f - 2>&1 | grep 'does not allow the class cairn'",
-                only_claim("other", "")
-            ),
-        )
+        cluster.run(&format!(
+            "echo '{}' | kubectl create --dry-run=server -n shop -f - 2>&1 | grep 'does not allow the class cairn'",
+            only_claim("other", "")
+        ))
     })?;
-    shows(
-        cluster,
+    cluster.shows(
         r"printf 'resource,price\nstored,1' >prices; kubectl cairn usage -n shop --by label:team --prices prices -o csv",
         "\"till\"",
         1,
     )?;
-    apply(cluster, "quota", &QUOTA.replace("default: 1Ti", "defualt: 1Ti"))?;
-    shows(
-        cluster,
-        "kubectl get storagequota -n shop -o json",
-        "'defualt' has no effect",
-        1,
-    )?;
-    typed(cluster, "delete namespace shop")?;
-    shows(cluster, "kubectl cairn tenant list -o json", "1099511627776", 0)?;
-    run(cluster, "kubectl cairn bin empty --yes").map(drop)
+    cluster.apply("quota", &QUOTA.replace("default: 1Ti", "defualt: 1Ti"))?;
+    cluster.shows("kubectl get storagequota -n shop -o json", "'defualt' has no effect", 1)?;
+    cluster.typed("delete namespace shop")?;
+    cluster.shows("kubectl cairn tenant list -o json", "1099511627776", 0)?;
+    cluster.run("kubectl cairn bin empty --yes").map(drop)
 }
 
 fn placement(cluster: &Cluster) -> Result<()> {
@@ -108,22 +91,21 @@ fn placement(cluster: &Cluster) -> Result<()> {
         "parameters: {replicas: '1', zones: z3, locality: follow}",
     )?;
     start(cluster, "zoned").and_then(|()| start(cluster, "single"))?;
-    shows(cluster, "kubectl cairn volume show default/zoned", "z1, z2, z3", 1)?;
+    cluster.shows("kubectl cairn volume show default/zoned", "z1, z2, z3", 1)?;
     shell(cluster, "single", "true")?;
-    let (volume, node): (String, &String) = (get(cluster, "pvc/single", "{.spec.volumeName}")?, &cluster.nodes()[3]);
-    await_fields(
-        cluster,
+    let (volume, node): (String, &String) = (cluster.get("pvc/single", "{.spec.volumeName}")?, &cluster.nodes()[3]);
+    cluster.await_fields(
         &format!("volumes.cairn.storage/{volume}"),
         "{.status.replicas[*].node} {.status.health}",
         &format!("{node} healthy"),
     )?;
     for _ in 0..10 {
-        typed(cluster, "delete pod single")?;
+        cluster.typed("delete pod single")?;
         start(cluster, "single")?;
-        await_fields(cluster, "pod/single", "{.spec.nodeName}", node)?;
+        cluster.await_fields("pod/single", "{.spec.nodeName}", node)?;
     }
     println!("  10 of 10 restarted pods land on the only replica's node");
-    delete(cluster, "single").and_then(|()| delete(cluster, "zoned"))
+    cluster.delete("single").and_then(|()| cluster.delete("zoned"))
 }
 
 fn sleep(cluster: &Cluster) -> Result<()> {
@@ -139,48 +121,42 @@ fn sleep(cluster: &Cluster) -> Result<()> {
         "sleepy",
         "echo dream >/data/word; head -c 50000000 /dev/urandom >/data/more; grep 'btrfs.*compress=zstd' /proc/mounts",
     )?;
-    typed(cluster, "delete pod sleepy")?;
-    await_fields(
-        cluster,
+    cluster.typed("delete pod sleepy")?;
+    cluster.await_fields(
         "pvc/sleepy",
         r"{.status.phase} {.metadata.annotations.cairn\.storage/asleep}",
         "Bound true",
     )?;
-    shows(
-        cluster,
-        "kubectl get pvc sleepy -o yaml",
-        "cairn.storage/sleep-changed: ",
-        1,
-    )?;
+    cluster.shows("kubectl get pvc sleepy -o yaml", "cairn.storage/sleep-changed: ", 1)?;
     let begun: Instant = Instant::now();
     start(cluster, "sleepy").and_then(|()| holds(cluster, "sleepy", "dream"))?;
     println!("  a pod has read its sleeping volume after {:.1?}", begun.elapsed());
-    shows(cluster, "kubectl cairn volume show default/sleepy", "fully restored", 1)?;
-    run(cluster, "kubectl cairn volume set default/sleepy --sleep-after 0")?;
-    typed(cluster, "delete pod sleepy").map(drop)
+    cluster.shows("kubectl cairn volume show default/sleepy", "fully restored", 1)?;
+    cluster.run("kubectl cairn volume set default/sleepy --sleep-after 0")?;
+    cluster.typed("delete pod sleepy").map(drop)
 }
 
 fn driver_alerts(cluster: &Cluster) -> Result<()> {
     class(cluster, "unmountable", "mountOptions: [no-such-option]")?;
     alerts::fires_for(cluster, "CsiAttachFailing", || start(cluster, "unmountable"))?;
-    delete(cluster, "unmountable")?;
+    cluster.delete("unmountable")?;
     alerts::fires_for(cluster, "CsiCreationSlow", || {
         // The replication network stalls while a volume is created.
         let cables =
             |state: &str| (0..NODES.into()).try_for_each(|index| replication_network::set_cable(cluster, index, state));
         cables("down")?;
-        apply(cluster, "slow", &of_class(&only_claim("slow", ""), "immediate"))?;
+        cluster.apply("slow", &of_class(&only_claim("slow", ""), "immediate"))?;
         std::thread::sleep(Duration::from_secs(13));
         cables("up")?;
-        await_fields(cluster, "pvc/slow", "{.status.phase}", "Bound")?;
-        typed(cluster, "delete pvc slow").map(drop)
+        cluster.await_fields("pvc/slow", "{.status.phase}", "Bound")?;
+        cluster.typed("delete pvc slow").map(drop)
     })?;
     alerts::fires_for(cluster, "CsiDriverDown", || {
-        typed(
-            cluster,
-            &format!("scale -n {NAMESPACE} deployment/cairn-csi-controller --replicas=0"),
-        )
-        .map(drop)
+        cluster
+            .typed(&format!(
+                "scale -n {NAMESPACE} deployment/cairn-csi-controller --replicas=0"
+            ))
+            .map(drop)
     })
 }
 
@@ -188,10 +164,9 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     ensure!(cluster.nodes().len() == usize::from(NODES), "it needs {NODES} nodes");
     plugin::install_built(cluster)?;
     for (index, node) in cluster.nodes().iter().enumerate() {
-        typed(
-            cluster,
-            &format!("label --overwrite node {node} topology.kubernetes.io/zone=z{index}"),
-        )?;
+        cluster.typed(&format!(
+            "label --overwrite node {node} topology.kubernetes.io/zone=z{index}"
+        ))?;
     }
     progress::during("helm install", |_| installation::install(cluster, &VALUES))?;
     class(cluster, "immediate", "")?;

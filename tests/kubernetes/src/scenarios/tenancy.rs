@@ -10,8 +10,7 @@ use serde_json::{Value, json};
 use super::backups::holds;
 use super::claims::claim;
 use super::installation::NAMESPACE;
-use super::printed::{run, shows};
-use super::typing::{apply, get, patiently, typed};
+use super::typing::patiently;
 use crate::cluster::Cluster;
 
 const TENANT: &str = "kubectl --as=tenant -n ci";
@@ -39,57 +38,43 @@ struct Victim {
 }
 
 fn prepare(cluster: &Cluster) -> Result<Victim> {
-    run(
-        cluster,
+    cluster.run(
         "kubectl create namespace ci && kubectl create rolebinding -n ci all --clusterrole=cluster-admin --user=tenant",
     )?;
     std::fs::write(cluster.commands().join("own.yaml"), claim("own", ""))?;
     for namespace in ["default", "ci"] {
         patiently("a PVC is bound and noted", || {
-            run(
-                cluster,
-                &format!("kubectl apply -n {namespace} -f own.yaml && kubectl cairn volume show {namespace}/own"),
-            )
+            cluster.run(&format!(
+                "kubectl apply -n {namespace} -f own.yaml && kubectl cairn volume show {namespace}/own"
+            ))
         })?;
     }
-    run(
-        cluster,
-        "kubectl delete pod/own pvc/own && kubectl delete -n ci pod/own",
-    )?;
+    cluster.run("kubectl delete pod/own pvc/own && kubectl delete -n ci pod/own")?;
     let binned: Value = patiently("a volume is in the bin", || {
-        Ok(serde_json::from_str::<Value>(&run(
-            cluster,
+        Ok(serde_json::from_str::<Value>(&cluster.run(
             "kubectl cairn undelete -n default own --dry-run -o json",
         )?)?["entries"][0]
             .take())
     })?;
     // A revert would wait for the pod.
-    typed(cluster, "delete pod log")?;
-    run(
-        cluster,
+    cluster.typed("delete pod log")?;
+    cluster.run(
         "kubectl cairn snapshot create default/log --name noon && kubectl cairn snapshot create ci/own --name noon",
     )?;
     Ok(Victim {
-        volume: get(cluster, "pvc/log", "{.spec.volumeName}")?,
-        snapshot: get(cluster, "volumesnapshots", "{.items[0].metadata.name}")?,
-        content: get(
-            cluster,
-            "volumesnapshots",
-            "{.items[0].status.boundVolumeSnapshotContentName}",
-        )?,
-        backup: get(cluster, "backups.cairn.storage", "{.items[0].spec.handle}")?,
+        volume: cluster.get("pvc/log", "{.spec.volumeName}")?,
+        snapshot: cluster.get("volumesnapshots", "{.items[0].metadata.name}")?,
+        content: cluster.get("volumesnapshots", "{.items[0].status.boundVolumeSnapshotContentName}")?,
+        backup: cluster.get("backups.cairn.storage", "{.items[0].spec.handle}")?,
         binned,
     })
 }
 
 /// Gives the tenant a workload, so that a forged rollback gets as far as its volumes.
 fn idle_revision(cluster: &Cluster) -> Result<String> {
-    typed(cluster, "create deployment -n ci idle --image=none --replicas=0")?;
+    cluster.typed("create deployment -n ci idle --image=none --replicas=0")?;
     patiently("the workload has a revision", || {
-        typed(
-            cluster,
-            "get replicasets -n ci -o jsonpath={.items[0].metadata.labels.pod-template-hash}",
-        )
+        cluster.typed("get replicasets -n ci -o jsonpath={.items[0].metadata.labels.pod-template-hash}")
     })
 }
 
@@ -268,7 +253,7 @@ fn naming_fields(schema: &Value, pointer: &str, is_naming: bool) -> Vec<String> 
 }
 
 fn require_every_field(cluster: &Cluster, objects: &[Value]) -> Result<usize> {
-    let definitions: Value = serde_json::from_str(&typed(cluster, "get crds -o json")?)?;
+    let definitions: Value = serde_json::from_str(&cluster.typed("get crds -o json")?)?;
     let specs = definitions["items"]
         .as_array()
         .context("no CRDs")?
@@ -292,10 +277,9 @@ fn require_every_field(cluster: &Cluster, objects: &[Value]) -> Result<usize> {
 
 fn await_verdicts(cluster: &Cluster) -> Result<()> {
     patiently("every request has ended", || {
-        let list: Value = serde_json::from_str(&typed(
-            cluster,
-            "get -n ci volumereverts,volumebranches,workloadrollbacks,volumeundeletes -o json",
-        )?)?;
+        let list: Value = serde_json::from_str(
+            &cluster.typed("get -n ci volumereverts,volumebranches,workloadrollbacks,volumeundeletes -o json")?,
+        )?;
         for own in list["items"].as_array().context("no list")? {
             let has_ended: bool = match own["status"]["progress"]["phase"].as_str() {
                 Some(phase) => ["Succeeded", "Failed"].contains(&phase),
@@ -311,8 +295,7 @@ fn await_verdicts(cluster: &Cluster) -> Result<()> {
 
 /// Whatever would show that a volume was read or changed.
 fn inventory(cluster: &Cluster) -> Result<String> {
-    run(
-        cluster,
+    cluster.run(
         "kubectl cairn snapshot list >snapshots; kubectl cairn volume list >volumes; grep -q noon snapshots
         awk '{print $1, $2}' snapshots; cut -d' ' -f1 volumes; kubectl cairn bin list
         kubectl get volumesnapshotcontents -o name; kubectl get pv -o 'jsonpath={.items[*].spec}'",
@@ -322,29 +305,22 @@ fn inventory(cluster: &Cluster) -> Result<String> {
 /// The quota's classes hold for attributes classes and pools, and the tenant cannot lift them.
 fn confine(cluster: &Cluster) -> Result<()> {
     let quota: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "StorageQuota", "metadata": {"name": "team", "namespace": "ci"}, "spec": {"classes": ["cairn"]}});
-    apply(cluster, "quota", &quota.to_string())?;
-    shows(cluster, "kubectl cairn tenant list", "[default]", 1)?;
-    run(
-        cluster,
-        &format!("{TENANT} delete storagequota team 2>&1 | grep 'in all namespaces'"),
-    )?;
+    cluster.apply("quota", &quota.to_string())?;
+    cluster.shows("kubectl cairn tenant list", "[default]", 1)?;
+    cluster.run(&format!(
+        "{TENANT} delete storagequota team 2>&1 | grep 'in all namespaces'"
+    ))?;
     let faster: &str = r#"patch pvc own --dry-run=server -p '{"spec": {"volumeAttributesClassName": "fast"}}'"#;
-    shows(
-        cluster,
+    cluster.shows(
         &format!("{TENANT} {faster} 2>&1 | cat"),
         "does not allow the attributes class",
         1,
     )?;
-    typed(
-        cluster,
-        r#"patch -n ci storagequota team --type=merge -p {"spec":{"classes":["nfs"]}}"#,
-    )?;
-    shows(cluster, "kubectl cairn tenant list", "[]", 1)?;
-    run(
-        cluster,
-        "kubectl cairn volume create scratch --size 1MiB --tenant ci 2>&1 | grep 'does not allow the pool'",
-    )
-    .map(drop)
+    cluster.typed(r#"patch -n ci storagequota team --type=merge -p {"spec":{"classes":["nfs"]}}"#)?;
+    cluster.shows("kubectl cairn tenant list", "[]", 1)?;
+    cluster
+        .run("kubectl cairn volume create scratch --size 1MiB --tenant ci 2>&1 | grep 'does not allow the pool'")
+        .map(drop)
 }
 
 fn forged_objects(victim: &Victim, revision: &str) -> Vec<Value> {
@@ -375,10 +351,9 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     let forge = |own: &Value| {
         let (kind, name, patch): (&Value, &Value, Value) =
             (&own["kind"], &own["metadata"]["name"], json!({"status": own["status"]}));
-        run(
-            cluster,
-            &format!("{TENANT} patch {kind} {name} --subresource=status --type=merge -p '{patch}'"),
-        )
+        cluster.run(&format!(
+            "{TENANT} patch {kind} {name} --subresource=status --type=merge -p '{patch}'"
+        ))
     };
     for own in &objects {
         std::fs::write(cluster.commands().join("forged.json"), own.to_string())?;
@@ -388,17 +363,16 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         } else {
             TENANT
         };
-        run(cluster, &format!("{creator} create --validate=false -f forged.json"))?;
+        cluster.run(&format!("{creator} create --validate=false -f forged.json"))?;
         if own["apiVersion"] != "cairn.storage/v1alpha1" {
             forge(own)?;
         }
     }
     await_verdicts(cluster)?;
     // The next operator has to list the odd times.
-    typed(
-        cluster,
-        &format!("delete pods -n {NAMESPACE} -l app.kubernetes.io/component=operator"),
-    )?;
+    cluster.typed(&format!(
+        "delete pods -n {NAMESPACE} -l app.kubernetes.io/component=operator"
+    ))?;
     objects
         .iter()
         .filter(|own| !own["status"].is_null())
@@ -406,7 +380,7 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     await_verdicts(cluster)?;
     let (after, claims): (String, String) = (
         inventory(cluster)?,
-        get(cluster, "pvc/log", "{.status.phase}")? + &typed(cluster, "get pvc -n ci -o name")?,
+        cluster.get("pvc/log", "{.status.phase}")? + &cluster.typed("get pvc -n ci -o name")?,
     );
     ensure!(after == before, "before: {before}\nafter: {after}");
     ensure!(
@@ -418,7 +392,7 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         objects.len()
     );
     confine(cluster)?;
-    apply(cluster, "log", &claim("log", ""))?;
+    cluster.apply("log", &claim("log", ""))?;
     holds(cluster, "log", "log")?;
-    typed(cluster, "delete namespace ci").map(drop)
+    cluster.typed("delete namespace ci").map(drop)
 }

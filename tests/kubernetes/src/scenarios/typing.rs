@@ -12,81 +12,80 @@ pub(crate) use crate::cluster::calmly;
 /// How long an API server may need to answer again, on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Runs `kubectl` until it works, and returns what it prints.
-pub(crate) fn kubectl(cluster: &Cluster, args: &[&str]) -> Result<String> {
-    let what = format!("kubectl {}", args.join(" "));
-    let ran = patiently(&what, || cluster.kubectl().args(args).ok())?;
-    Ok(ran.stdout.trim().to_owned())
-}
+impl Cluster {
+    /// Runs `kubectl` until it works, and returns what it prints.
+    pub(crate) fn typed_words(&self, args: &[&str]) -> Result<String> {
+        let what = format!("kubectl {}", args.join(" "));
+        let ran = patiently(&what, || self.kubectl().args(args).ok())?;
+        Ok(ran.stdout.trim().to_owned())
+    }
 
-/// The same for a line whose words have no spaces.
-pub(crate) fn typed(cluster: &Cluster, line: &str) -> Result<String> {
-    kubectl(cluster, &line.split(' ').collect::<Vec<&str>>())
-}
+    /// The same for a line whose words have no spaces.
+    pub(crate) fn typed(&self, line: &str) -> Result<String> {
+        self.typed_words(&line.split(' ').collect::<Vec<&str>>())
+    }
 
-/// Applies a manifest, which is kept as `NAME.yaml`.
-pub(crate) fn apply(cluster: &Cluster, name: &str, manifest: &str) -> Result<()> {
-    let path = cluster.commands().join(format!("{name}.yaml"));
-    fs::write(&path, manifest)?;
-    kubectl(cluster, &["apply", "-f", &path.display().to_string()])?;
-    Ok(())
-}
-
-/// Deletes what such a manifest has made, without waiting for it.
-pub(crate) fn delete(cluster: &Cluster, name: &str) -> Result<()> {
-    let path = cluster.commands().join(format!("{name}.yaml")).display().to_string();
-    let args = [
-        "delete",
-        "--wait=false",
-        "--ignore-not-found",
-        "--grace-period=1",
-        "-f",
-        &path,
-    ];
-    kubectl(cluster, &args)?;
-    Ok(())
-}
-
-/// Waits for something that may take minutes.
-pub(crate) fn patiently<T>(what: &str, probe: impl FnMut() -> Result<T>) -> Result<T> {
-    calmly(what, TIMEOUT * 5, probe)
-}
-
-/// Fields of `KIND/NAME`, by a JSONPath template.
-pub(crate) fn get(cluster: &Cluster, object: &str, path: &str) -> Result<String> {
-    kubectl(cluster, &["get", object, "-o", &format!("jsonpath={path}")])
-}
-
-/// Waits until they read so.
-pub(crate) fn await_fields(cluster: &Cluster, object: &str, path: &str, expected: &str) -> Result<()> {
-    patiently(&format!("{path} of {object} is '{expected}'"), || {
-        let found: String = get(cluster, object, path)?;
-        ensure!(found == expected, "it is '{found}'");
+    /// Applies a manifest, which is kept as `NAME.yaml`.
+    pub(crate) fn apply(&self, name: &str, manifest: &str) -> Result<()> {
+        let path = self.commands().join(format!("{name}.yaml"));
+        fs::write(&path, manifest)?;
+        self.typed_words(&["apply", "-f", &path.display().to_string()])?;
         Ok(())
-    })
-}
+    }
 
-/// Changes fields of the spec of `KIND/NAME`.
-pub(crate) fn wish(cluster: &Cluster, object: &str, spec: &str) -> Result<()> {
-    kubectl(
-        cluster,
-        &[
+    /// Deletes what such a manifest has made, without waiting for it.
+    pub(crate) fn delete(&self, name: &str) -> Result<()> {
+        let path = self.commands().join(format!("{name}.yaml")).display().to_string();
+        let args = [
+            "delete",
+            "--wait=false",
+            "--ignore-not-found",
+            "--grace-period=1",
+            "-f",
+            &path,
+        ];
+        self.typed_words(&args)?;
+        Ok(())
+    }
+
+    /// Fields of `KIND/NAME`, by a JSONPath template.
+    pub(crate) fn get(&self, object: &str, path: &str) -> Result<String> {
+        self.typed_words(&["get", object, "-o", &format!("jsonpath={path}")])
+    }
+
+    /// Waits until they read so.
+    pub(crate) fn await_fields(&self, object: &str, path: &str, expected: &str) -> Result<()> {
+        patiently(&format!("{path} of {object} is '{expected}'"), || {
+            let found: String = self.get(object, path)?;
+            ensure!(found == expected, "it is '{found}'");
+            Ok(())
+        })
+    }
+
+    /// Changes fields of the spec of `KIND/NAME`.
+    pub(crate) fn wish(&self, object: &str, spec: &str) -> Result<()> {
+        self.typed_words(&[
             "patch",
             object,
             "--type=merge",
             "--patch",
             &format!(r#"{{"spec":{spec}}}"#),
-        ],
-    )?;
-    Ok(())
+        ])?;
+        Ok(())
+    }
+
+    /// Runs a shell's line as root on a node, and returns what it prints.
+    pub(crate) fn run_on(&self, node: &str, line: &str) -> Result<String> {
+        let words: Vec<String> = self.on_node(node)?;
+        Ok(Tool::new(&words[0])
+            .args(&words[1..])
+            .args(["sh", "-ec", line])
+            .ok()?
+            .stdout)
+    }
 }
 
-/// Runs a shell's line as root on a node, and returns what it prints.
-pub(crate) fn on_node(cluster: &Cluster, node: &str, line: &str) -> Result<String> {
-    let words: Vec<String> = cluster.on_node(node)?;
-    Ok(Tool::new(&words[0])
-        .args(&words[1..])
-        .args(["sh", "-ec", line])
-        .ok()?
-        .stdout)
+/// Waits for something that may take minutes.
+pub(crate) fn patiently<T>(what: &str, probe: impl FnMut() -> Result<T>) -> Result<T> {
+    calmly(what, TIMEOUT * 5, probe)
 }

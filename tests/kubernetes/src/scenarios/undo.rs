@@ -4,8 +4,7 @@ use anyhow::{Result, ensure};
 use cairn_support::progress;
 use serde_json::{Value, json};
 
-use super::printed::{run, shows};
-use super::typing::{apply, patiently, typed};
+use super::typing::patiently;
 use super::{accidents, backups, branch, hooks, installation, plugin, standby, tenancy};
 use crate::cluster::Cluster;
 
@@ -15,45 +14,40 @@ const PODS: [&str; 3] = ["db-0", "db-1", "deployment/web"];
 fn await_starts(cluster: &Cluster, expected: [&str; 3]) -> Result<()> {
     for (pod, expected) in PODS.into_iter().zip(expected) {
         patiently(&format!("{pod} has '{expected}'"), || {
-            let found: String = typed(cluster, &format!("exec -n shop {pod} -- cat /data/starts"))?;
+            let found: String = cluster.typed(&format!("exec -n shop {pod} -- cat /data/starts"))?;
             ensure!(found == expected, "it has '{found}'");
             Ok(())
         })?;
     }
     for claim in ["data-db-0", "data-db-1", "web"] {
         patiently("the revision is noted", || {
-            run(
-                cluster,
-                &format!("kubectl cairn volume points shop/{claim} | grep revision"),
-            )
+            cluster.run(&format!("kubectl cairn volume points shop/{claim} | grep revision"))
         })?;
     }
     Ok(())
 }
 
 fn roll_back(cluster: &Cluster) -> Result<()> {
-    apply(cluster, "shop", SHOP)?;
+    cluster.apply("shop", SHOP)?;
     await_starts(cluster, ["a"; 3])?;
-    typed(cluster, "set env -n shop statefulset/db deployment/web VERSION=b")?;
+    cluster.typed("set env -n shop statefulset/db deployment/web VERSION=b")?;
     await_starts(cluster, ["ab"; 3])?;
-    typed(cluster, "delete pod -n shop db-0")?;
+    cluster.typed("delete pod -n shop db-0")?;
     await_starts(cluster, ["abb", "ab", "ab"])?;
     ensure!(
-        run(cluster, "kubectl cairn undo statefulset/db -n shop").is_err(),
+        cluster.run("kubectl cairn undo statefulset/db -n shop").is_err(),
         "it is not confirmed"
     );
     for workload in ["statefulset/db", "deployment/web"] {
         println!(
             "{}",
-            run(cluster, &format!("kubectl cairn undo {workload} -n shop --yes"))?
+            cluster.run(&format!("kubectl cairn undo {workload} -n shop --yes"))?
         );
     }
     await_starts(cluster, ["aa"; 3])?;
-    run(
-        cluster,
-        "kubectl cairn undo statefulset/db -n shop --yes 2>&1 | grep 'already rolled back'",
-    )
-    .map(drop)
+    cluster
+        .run("kubectl cairn undo statefulset/db -n shop --yes 2>&1 | grep 'already rolled back'")
+        .map(drop)
 }
 
 fn revert(cluster: &Cluster) -> Result<()> {
@@ -63,26 +57,17 @@ fn revert(cluster: &Cluster) -> Result<()> {
         } else {
             "snapshot.storage.k8s.io/v1"
         };
-        apply(cluster, name, &json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": "shop"}, "spec": spec}).to_string())
+        cluster.apply(name, &json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": "shop"}, "spec": spec}).to_string())
     };
-    let says = |name: &str, words: &str| {
-        shows(
-            cluster,
-            &format!("kubectl get volumerevert -n shop {name} -o wide"),
-            words,
-            1,
-        )
-    };
+    let says =
+        |name: &str, words: &str| cluster.shows(&format!("kubectl get volumerevert -n shop {name} -o wide"), words, 1);
     create(
         "VolumeSnapshot",
         "noon",
         json!({"volumeSnapshotClassName": "cairn", "source": {"persistentVolumeClaimName": "web"}}),
     )?;
-    shows(cluster, "kubectl get volumesnapshot -n shop noon", " true ", 1)?;
-    run(
-        cluster,
-        "kubectl exec -n shop deployment/web -- sh -c 'printf x >>/data/starts'",
-    )?;
+    cluster.shows("kubectl get volumesnapshot -n shop noon", " true ", 1)?;
+    cluster.run("kubectl exec -n shop deployment/web -- sh -c 'printf x >>/data/starts'")?;
     create(
         "VolumeRevert",
         "foreign",
@@ -101,31 +86,30 @@ fn revert(cluster: &Cluster) -> Result<()> {
     says("foreign", "RevertFailed")
         .and_then(|()| says("early", "as old as"))
         .and_then(|()| says("back", "uses the PVC"))?;
-    typed(cluster, "scale -n shop deployment/web --replicas=0")?;
+    cluster.typed("scale -n shop deployment/web --replicas=0")?;
     says("back", "Reverted")?;
-    typed(cluster, "scale -n shop deployment/web --replicas=1")?;
+    cluster.typed("scale -n shop deployment/web --replicas=1")?;
     await_starts(cluster, ["aa", "aa", "aaa"])
 }
 
 fn undelete(cluster: &Cluster) -> Result<()> {
-    typed(cluster, "delete namespace shop --wait=false")?;
-    println!("{}", run(cluster, "kubectl cairn undelete -n shop")?);
-    shows(cluster, "kubectl get pvc -n shop -l app=db", "Bound", 2)?;
-    apply(cluster, "shop", SHOP)?;
+    cluster.typed("delete namespace shop --wait=false")?;
+    println!("{}", cluster.run("kubectl cairn undelete -n shop")?);
+    cluster.shows("kubectl get pvc -n shop -l app=db", "Bound", 2)?;
+    cluster.apply("shop", SHOP)?;
     await_starts(cluster, ["aaa", "aaa", "aaaa"])
 }
 
 /// A retained volume stays until its PersistentVolume is deleted.
 fn abandon(cluster: &Cluster) -> Result<()> {
-    let volume: String = typed(cluster, "get pvc -n shop web -o jsonpath={.spec.volumeName}")?;
-    typed(
-        cluster,
-        &format!(r#"patch pv {volume} -p {{"spec":{{"persistentVolumeReclaimPolicy":"Retain"}}}}"#),
-    )?;
-    typed(cluster, "delete -n shop deployment/web pvc/web")?;
-    shows(cluster, "kubectl cairn volume list --orphaned", &volume, 1)?;
-    typed(cluster, &format!("delete pv {volume}"))?;
-    shows(cluster, "kubectl cairn bin list", &format!("{volume} "), 1)
+    let volume: String = cluster.typed("get pvc -n shop web -o jsonpath={.spec.volumeName}")?;
+    cluster.typed(&format!(
+        r#"patch pv {volume} -p {{"spec":{{"persistentVolumeReclaimPolicy":"Retain"}}}}"#
+    ))?;
+    cluster.typed("delete -n shop deployment/web pvc/web")?;
+    cluster.shows("kubectl cairn volume list --orphaned", &volume, 1)?;
+    cluster.typed(&format!("delete pv {volume}"))?;
+    cluster.shows("kubectl cairn bin list", &format!("{volume} "), 1)
 }
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {

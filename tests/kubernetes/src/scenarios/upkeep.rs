@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::recorders::Recorders;
 use super::report::Report;
-use super::typing::{apply, await_fields, get, kubectl, patiently, wish};
+use super::typing::patiently;
 use super::{faults, installation, mirrors, nodes, volumes};
 use crate::cluster::faults::Fault;
 use crate::cluster::{Cluster, DISK_MODEL};
@@ -74,17 +74,15 @@ pub(super) fn image_with(tag: &str) -> Result<String> {
 /// Says that a node leaves for good, each time in another way, and drains it. When the drain ends, nothing may be left there.
 fn retire(cluster: &Cluster, node: &str, turn: usize) -> Result<()> {
     let taint = |key: &str| {
-        kubectl(
-            cluster,
-            &["taint", "node", node, "--overwrite", &format!("{key}:NoSchedule")],
-        )
-        .map(|_| ())
+        cluster
+            .typed_words(&["taint", "node", node, "--overwrite", &format!("{key}:NoSchedule")])
+            .map(|_| ())
     };
     let replaceable: Value = json!({"replaceableNodes": [{"kubernetes.io/hostname": node}]});
     match turn % 4 {
         0 => taint("ToBeDeletedByClusterAutoscaler")?,
-        1 => wish(cluster, &format!("storagenode/{node}"), r#"{"retire":true}"#)?,
-        2 => wish(cluster, "storagecluster/cairn", &replaceable.to_string())?,
+        1 => cluster.wish(&format!("storagenode/{node}"), r#"{"retire":true}"#)?,
+        2 => cluster.wish("storagecluster/cairn", &replaceable.to_string())?,
         _ => taint("karpenter.sh/disrupted")?,
     }
     patiently(&format!("{node} is drained"), || {
@@ -102,8 +100,7 @@ fn retire(cluster: &Cluster, node: &str, turn: usize) -> Result<()> {
 
 /// The next disk of a node goes to a pool of its own.
 fn set_apart(cluster: &Cluster, node: &str, others: &[String]) -> Result<()> {
-    wish(
-        cluster,
+    cluster.wish(
         "storagepool/default",
         &json!({"selector": {"nodes": others}}).to_string(),
     )?;
@@ -113,25 +110,24 @@ fn set_apart(cluster: &Cluster, node: &str, others: &[String]) -> Result<()> {
         "metadata": {"name": mirrors::POOL},
         "spec": {"claim": true, "selector": {"nodes": [node], "models": [DISK_MODEL]}},
     });
-    apply(cluster, "pool", &pool.to_string())
+    cluster.apply("pool", &pool.to_string())
 }
 
 /// Puts a blank machine in a node's place, and waits until its disk serves.
 fn renew(cluster: &Cluster, node: &str) -> Result<()> {
     let shown = format!("storagenode/{node}");
-    let old: String = get(cluster, &shown, "{.status.nodeId}")?;
+    let old: String = cluster.get(&shown, "{.status.nodeId}")?;
     cluster.inflict(Fault::PowerOff, node)?;
-    kubectl(cluster, &["delete", "node", node])?;
+    cluster.typed_words(&["delete", "node", node])?;
     for fault in [Fault::Renew, Fault::Move, Fault::PowerOn] {
         cluster.inflict(fault, node)?;
     }
     patiently(&format!("{node} has a new engine"), || {
-        let id: String = get(cluster, &shown, "{.status.nodeId}")?;
+        let id: String = cluster.get(&shown, "{.status.nodeId}")?;
         ensure!(!id.is_empty() && id != old, "its id is '{id}'");
         Ok(())
     })?;
-    await_fields(
-        cluster,
+    cluster.await_fields(
         &shown,
         r#"{.status.conditions[?(@.type=="Ready")].status} {.status.disksReady}"#,
         "True 1",

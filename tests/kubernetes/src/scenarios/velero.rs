@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::backups::{add_target, serve};
 use super::installation::{self, NAMESPACE};
-use super::typing::{apply, kubectl, patiently, typed};
+use super::typing::patiently;
 use crate::cluster::Cluster;
 
 pub(crate) const NODES: u8 = 3;
@@ -30,7 +30,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     progress::during("a target, the manual's class, and Velero", |_| {
         let bucket: String = serve(cluster)?;
         add_target(cluster, "vault", &format!("{bucket}/cairn"))?;
-        apply(cluster, "backup-class", &class_of_manual()?)?;
+        cluster.apply("backup-class", &class_of_manual()?)?;
         install(cluster, &programs, &bucket)
     })?;
     let result: Result<()> = back_up_and_restore(cluster);
@@ -47,7 +47,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
 }
 
 fn back_up_and_restore(cluster: &Cluster) -> Result<()> {
-    apply(cluster, "shop", include_str!("velero.yaml"))?;
+    cluster.apply("shop", include_str!("velero.yaml"))?;
     in_shop(cluster, WRITE)?;
     let saved: String = in_shop(cluster, DIGESTS)?;
     progress::during("velero backup create", |_| {
@@ -59,10 +59,10 @@ fn back_up_and_restore(cluster: &Cluster) -> Result<()> {
     })?;
     progress::during("the data overwritten, and the namespace deleted", |_| {
         in_shop(cluster, WRITE)?;
-        typed(cluster, "delete namespace shop --ignore-not-found --wait=false")?;
+        cluster.typed("delete namespace shop --ignore-not-found --wait=false")?;
         patiently("nothing of it is left", || {
-            let left: String = typed(cluster, "get persistentvolumes,volumesnapshotcontents -o name")?
-                + &typed(cluster, "get namespace shop --ignore-not-found -o name")?;
+            let left: String = cluster.typed("get persistentvolumes,volumesnapshotcontents -o name")?
+                + &cluster.typed("get namespace shop --ignore-not-found -o name")?;
             ensure!(left.is_empty(), "there is {left}");
             Ok(())
         })
@@ -80,7 +80,7 @@ fn back_up_and_restore(cluster: &Cluster) -> Result<()> {
             Ok(())
         })?;
         // A new pod has nothing in its page cache.
-        typed(cluster, "delete pods -n shop --all")?;
+        cluster.typed("delete pods -n shop --all")?;
         holds(cluster, &saved)
     })
 }
@@ -148,18 +148,16 @@ fn install(cluster: &Cluster, programs: &Path, bucket: &str) -> Result<()> {
             }},
         }}),
     ];
-    apply(cluster, "velero", &objects.map(|object| object.to_string()).join("\n"))?;
+    cluster.apply("velero", &objects.map(|object| object.to_string()).join("\n"))?;
     let available: &str = "--for=jsonpath={.status.phase}=Available";
-    typed(
-        cluster,
-        &format!("wait -n velero backupstoragelocation/velero {available}"),
-    )
-    .map(drop)
+    cluster
+        .typed(&format!("wait -n velero backupstoragelocation/velero {available}"))
+        .map(drop)
 }
 
 /// `--wait` ends with status 0 whatever the outcome.
 fn has_completed(cluster: &Cluster, object: &str) -> Result<()> {
-    let status: String = typed(cluster, &format!("get -n velero {object} -o jsonpath={{.status}}"))?;
+    let status: String = cluster.typed(&format!("get -n velero {object} -o jsonpath={{.status}}"))?;
     let status: Value = serde_json::from_str(&status)?;
     ensure!(status["phase"] == "Completed", "{object} has the status {status}");
     Ok(())
@@ -167,7 +165,7 @@ fn has_completed(cluster: &Cluster, object: &str) -> Result<()> {
 
 fn count_backups(cluster: &Cluster) -> Result<usize> {
     let list: String = format!("exec -n {NAMESPACE} deployment/cairn-backup -- cairn backup list vault -o json");
-    let listed: Value = serde_json::from_str(&typed(cluster, &list)?)?;
+    let listed: Value = serde_json::from_str(&cluster.typed(&list)?)?;
     Ok(listed["backups"]
         .as_array()
         .with_context(|| format!("no backups in {listed}"))?
@@ -175,11 +173,8 @@ fn count_backups(cluster: &Cluster) -> Result<usize> {
 }
 
 fn in_shop(cluster: &Cluster, script: &str) -> Result<String> {
-    typed(cluster, "rollout status -n shop deployment/shop --timeout=30s")?;
-    kubectl(
-        cluster,
-        &["exec", "-n", "shop", "deployment/shop", "--", "sh", "-c", script],
-    )
+    cluster.typed("rollout status -n shop deployment/shop --timeout=30s")?;
+    cluster.typed_words(&["exec", "-n", "shop", "deployment/shop", "--", "sh", "-c", script])
 }
 
 fn holds(cluster: &Cluster, saved: &str) -> Result<()> {

@@ -14,7 +14,7 @@ use crate::scenarios::node_pool::NodePool;
 use crate::scenarios::nodes::{drain, forget};
 use crate::scenarios::recorders::Recorders;
 use crate::scenarios::shutdown::{BOOT, reboot_gracefully};
-use crate::scenarios::typing::{calmly, kubectl};
+use crate::scenarios::typing::calmly;
 use crate::scenarios::{pool_upgrades, volumes};
 
 /// How long a drain may be held back: replicas of the node that left before are made anew first.
@@ -40,14 +40,14 @@ pub(super) fn happen(
         Machine::Updated => {
             drain_patiently(cluster, node)?;
             reboot(cluster, node)?;
-            kubectl(cluster, &["uncordon", node])?;
+            cluster.typed_words(&["uncordon", node])?;
         }
         Machine::Reimaged => {
             drain_patiently(cluster, node)?;
             for fault in [Fault::PowerOff, Fault::Reinstall, Fault::PowerOn] {
                 cluster.inflict(fault, node)?;
             }
-            kubectl(cluster, &["uncordon", node])?;
+            cluster.typed_words(&["uncordon", node])?;
         }
         Machine::Rebooted => {
             all_is_well_within(cluster, TIMEOUT)?;
@@ -63,7 +63,7 @@ pub(super) fn happen(
         Machine::Replaced => {
             await_redundancy(cluster)?;
             cluster.inflict(Fault::PowerOff, node)?;
-            kubectl(cluster, &["delete", "node", node])?;
+            cluster.typed_words(&["delete", "node", node])?;
             start_blank(cluster, node, entry.draw)?;
         }
     }

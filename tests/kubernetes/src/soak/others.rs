@@ -12,7 +12,7 @@ use crate::cluster::faults::Fault;
 use crate::scenarios::faults::{kill_on, node_of};
 use crate::scenarios::installation::{self, NAMESPACE};
 use crate::scenarios::recorders::{FILES, Recorders};
-use crate::scenarios::typing::{calmly, kubectl};
+use crate::scenarios::typing::calmly;
 use crate::scenarios::{accidents, copies, keys, mistakes, nodes};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -92,9 +92,11 @@ fn move_pod(cluster: &Cluster, pod: &str) -> Result<String> {
     // The taint goes with the Node, and a new machine may take its name.
     let is_tainted = || -> Result<bool> {
         let taints: &str = "--output=jsonpath={.spec.taints[*].key}";
-        Ok(kubectl(cluster, &["get", "node", &node, "--ignore-not-found", taints])?.contains(key))
+        Ok(cluster
+            .typed_words(&["get", "node", &node, "--ignore-not-found", taints])?
+            .contains(key))
     };
-    let delete = || kubectl(cluster, &["delete", "pod", pod, "--ignore-not-found"]);
+    let delete = || cluster.typed_words(&["delete", "pod", pod, "--ignore-not-found"]);
     let moved = delete().and_then(|_| {
         calmly(&format!("{pod} is elsewhere"), TIMEOUT, || {
             let now = node_of(cluster, pod)?;
@@ -119,10 +121,7 @@ fn entrust(cluster: &Cluster) -> Result<()> {
     openssl.args(["-keyout", &key, "-out", &certificate]).ok()?;
     let files = [format!("--key={key}"), format!("--cert={certificate}")];
     let secret = ["create", "secret", "tls", "cairn-authority", &files[0], &files[1]];
-    let secret = kubectl(
-        cluster,
-        &[&secret[..], &["--dry-run=client", "-o", "jsonpath={.data}"]].concat(),
-    )?;
+    let secret = cluster.typed_words(&[&secret[..], &["--dry-run=client", "-o", "jsonpath={.data}"]].concat())?;
     let patch = format!(r#"{{"data":{secret}}}"#);
     let args = [
         "patch",
@@ -133,6 +132,6 @@ fn entrust(cluster: &Cluster) -> Result<()> {
         "--patch",
         &patch,
     ];
-    kubectl(cluster, &args)?;
+    cluster.typed_words(&args)?;
     Ok(())
 }

@@ -6,7 +6,7 @@ use cairn_support::progress;
 use crate::cluster::Cluster;
 use crate::scenarios::claims::claim;
 use crate::scenarios::recorders::Recorders;
-use crate::scenarios::typing::{self, await_fields, kubectl, patiently};
+use crate::scenarios::typing::patiently;
 use crate::scenarios::{faults, installation, keys};
 
 const READY: &str = r#"{.status.conditions[?(@.type=="Ready")].status}"#;
@@ -43,7 +43,7 @@ pub(super) fn prove(cluster: &Cluster, recorders: &Recorders, old: &str, new: &s
             cluster,
             &[&format!("image.tag={new}"), "cluster.spec.pauseUpgradeAfter=2"],
         )?;
-        await_fields(cluster, "storagecluster/cairn", UP_TO_DATE, "UpgradePaused")?;
+        cluster.await_fields("storagecluster/cairn", UP_TO_DATE, "UpgradePaused")?;
         installation::await_tag(cluster, new, 2)?;
         recorders.read_again(cluster)
     })?;
@@ -61,32 +61,31 @@ pub(super) fn prove(cluster: &Cluster, recorders: &Recorders, old: &str, new: &s
 }
 
 fn create_resources(cluster: &Cluster) -> Result<()> {
-    typing::apply(cluster, "old", &claim("old", ""))?;
-    typing::typed(cluster, "label pvc/old release=old")?;
+    cluster.apply("old", &claim("old", ""))?;
+    cluster.typed("label pvc/old release=old")?;
     shell(cluster, "old", "echo before > /data/word && sync")?;
-    typing::apply(cluster, "resources", RESOURCES)?;
-    await_fields(cluster, "volumesnapshot/old", "{.status.readyToUse}", "true")?;
-    await_fields(cluster, "storagequota/old", READY, "True")?;
+    cluster.apply("resources", RESOURCES)?;
+    cluster.await_fields("volumesnapshot/old", "{.status.readyToUse}", "true")?;
+    cluster.await_fields("storagequota/old", READY, "True")?;
     shell(cluster, "old", "echo after > /data/word && sync").map(drop)
 }
 
 fn verify_resources(cluster: &Cluster) -> Result<()> {
-    let before: String = typing::get(cluster, "volumesnapshots", "{.items[*].metadata.name}")?;
+    let before: String = cluster.get("volumesnapshots", "{.items[*].metadata.name}")?;
     let source: &str = "  dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: old}";
-    typing::apply(cluster, "restored", &claim("restored", source))?;
+    cluster.apply("restored", &claim("restored", source))?;
     for (pod, expected) in [("restored", "before"), ("old", "after")] {
         let found: String = shell(cluster, pod, "cat /data/word")?;
         ensure!(found == expected, "PVC {pod} holds '{found}'");
     }
-    typing::apply(cluster, "seventh", &claim("seventh", ""))?;
+    cluster.apply("seventh", &claim("seventh", ""))?;
     patiently("the quota refuses a seventh volume", || {
-        let events: String = typing::typed(cluster, "events --for pvc/seventh")?;
+        let events: String = cluster.typed("events --for pvc/seventh")?;
         ensure!(events.contains("quota"), "{events}");
         Ok(())
     })?;
     patiently("the schedule takes another snapshot", || {
-        let ready: String = typing::get(
-            cluster,
+        let ready: String = cluster.get(
             "volumesnapshots",
             "{.items[?(@.status.readyToUse==true)].metadata.name}",
         )?;
@@ -95,9 +94,9 @@ fn verify_resources(cluster: &Cluster) -> Result<()> {
     })?;
     ["seventh", "restored", "resources", "old"]
         .into_iter()
-        .try_for_each(|name| typing::delete(cluster, name))
+        .try_for_each(|name| cluster.delete(name))
 }
 
 fn shell(cluster: &Cluster, pod: &str, script: &str) -> Result<String> {
-    kubectl(cluster, &["exec", pod, "--", "sh", "-c", script])
+    cluster.typed_words(&["exec", pod, "--", "sh", "-c", script])
 }

@@ -10,8 +10,7 @@ use serde_json::{Value, json};
 use crate::cluster::Cluster;
 use crate::scenarios::installation::replica_count;
 use crate::scenarios::plugin::shell;
-use crate::scenarios::printed::run;
-use crate::scenarios::typing::{apply, patiently};
+use crate::scenarios::typing::patiently;
 
 const CLASS: &str = "apiVersion: storage.k8s.io/v1
 kind: StorageClass
@@ -50,7 +49,7 @@ impl<'a> Database<'a> {
             "#!/bin/sh\nexec \"${0%/*}/../kubectl\" --as=tenant \"$@\"\n",
         )?;
         fs::set_permissions(tenant.join("kubectl"), fs::Permissions::from_mode(0o755))?;
-        apply(cluster, "points", &CLASS.replace("COUNT", &replica_count(cluster)?))?;
+        cluster.apply("points", &CLASS.replace("COUNT", &replica_count(cluster)?))?;
         let mut database: Self = Self {
             cluster,
             namespace: namespace.to_owned(),
@@ -71,15 +70,16 @@ impl<'a> Database<'a> {
 
     /// `words` begin with the version.
     fn helm(&self, words: &str) -> Result<()> {
-        run(
-            self.cluster,
-            &format!("helm upgrade db ./db -n {} --set version={words}", self.namespace),
-        )
-        .map(drop)
+        self.cluster
+            .run(&format!(
+                "helm upgrade db ./db -n {} --set version={words}",
+                self.namespace
+            ))
+            .map(drop)
     }
 
     pub(super) fn kubectl(&self, words: &str) -> Result<String> {
-        run(self.cluster, &format!("kubectl -n {} {words}", self.namespace))
+        self.cluster.run(&format!("kubectl -n {} {words}", self.namespace))
     }
 
     pub(super) fn until(&self, words: &str) -> Result<String> {
@@ -89,7 +89,7 @@ impl<'a> Database<'a> {
     /// One of Cairn's resources, named "it".
     pub(super) fn create(&self, kind: &str, spec: &Value) -> Result<()> {
         let object: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": kind, "metadata": {"name": "it", "namespace": self.namespace}, "spec": spec});
-        apply(self.cluster, "it", &object.to_string())
+        self.cluster.apply("it", &object.to_string())
     }
 
     /// Runs the plugin, which must end with this code, and say all of `words`.
@@ -128,13 +128,10 @@ impl<'a> Database<'a> {
             ))?;
             self.kubectl(&format!("exec db-0 -- grep -x {version} /tmp/ready"))?;
             for claim in ["data-db-0", "wal"] {
-                run(
-                    self.cluster,
-                    &format!(
-                        "kubectl cairn volume points {}/{claim} | grep {revision}",
-                        self.namespace
-                    ),
-                )?;
+                self.cluster.run(&format!(
+                    "kubectl cairn volume points {}/{claim} | grep {revision}",
+                    self.namespace
+                ))?;
             }
             self.kubectl("exec db-0 -- psql -Atc 'select count(*) from orders'")
         })?;
@@ -182,11 +179,11 @@ impl<'a> Database<'a> {
 
     /// With the flags of `cairn tenant set`, for as long as `work` runs.
     pub(super) fn with_quota(&self, flags: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
-        run(
-            self.cluster,
-            &format!("kubectl cairn tenant set {} {flags}", self.namespace),
-        )?;
+        self.cluster
+            .run(&format!("kubectl cairn tenant set {} {flags}", self.namespace))?;
         work()?;
-        run(self.cluster, &format!("kubectl cairn tenant delete {}", self.namespace)).map(drop)
+        self.cluster
+            .run(&format!("kubectl cairn tenant delete {}", self.namespace))
+            .map(drop)
     }
 }

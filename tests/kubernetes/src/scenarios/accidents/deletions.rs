@@ -3,7 +3,6 @@
 use anyhow::{Result, ensure};
 
 use super::database::{Database, User};
-use crate::scenarios::printed::run;
 use crate::scenarios::typing::patiently;
 
 fn has_policy(db: &Database<'_>, policy: &str) -> Result<()> {
@@ -56,13 +55,10 @@ pub(super) fn recreated(db: &mut Database<'_>) -> Result<()> {
     })?;
     db.is_intact()?;
     has_policy(db, "Delete")?;
-    run(
-        db.cluster,
-        &format!(
-            "kubectl cairn bin list | grep -v @ | grep -c ' {}/' | grep -x 2",
-            db.namespace
-        ),
-    )?;
+    db.cluster.run(&format!(
+        "kubectl cairn bin list | grep -v @ | grep -c ' {}/' | grep -x 2",
+        db.namespace
+    ))?;
     db.upgrade("third")
 }
 
@@ -74,13 +70,13 @@ pub(super) fn twice(db: &mut Database<'_>) -> Result<()> {
             "kubectl cairn bin list | grep -v @ | grep -c ' {}/' | grep -x {entries}",
             db.namespace
         );
-        patiently("they are in the bin", || run(db.cluster, &count))
+        patiently("they are in the bin", || db.cluster.run(&count))
     };
-    run(db.cluster, "kubectl cairn bin empty --yes")?;
+    db.cluster.run("kubectl cairn bin empty --yes")?;
     remove(2)?;
     db.install()?;
     db.is_empty()?;
-    let undelete: String = format!("undelete --before {}", run(db.cluster, "date -u +%FT%TZ")?.trim());
+    let undelete: String = format!("undelete --before {}", db.cluster.run("date -u +%FT%TZ")?.trim());
     remove(4)?;
     db.kubectl("create rolebinding meanwhile --clusterrole=admin --user=tenant")?;
     db.cairn("undelete", 4, &["more than once", "--before"])?;
@@ -98,7 +94,7 @@ pub(super) fn twice(db: &mut Database<'_>) -> Result<()> {
     db.cairn(&undelete, 0, &[])?;
     db.install()?;
     db.is_intact()?;
-    run(db.cluster, "kubectl cairn bin empty --yes").map(drop)
+    db.cluster.run("kubectl cairn bin empty --yes").map(drop)
 }
 
 /// The namespace is still being deleted, and comes back with its labels.

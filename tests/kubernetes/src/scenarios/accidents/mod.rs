@@ -10,7 +10,6 @@ use cairn_support::progress;
 
 use self::database::{Database, User};
 use super::installation::NAMESPACE;
-use super::printed::run;
 use super::typing::patiently;
 use crate::cluster::Cluster;
 
@@ -51,11 +50,11 @@ const PHASES: [&str; 9] = [
 
 fn set_crashes(cluster: &Cluster, sign: &str) -> Result<()> {
     let operator: String = format!("-n {NAMESPACE} deployment/cairn-operator");
-    run(
-        cluster,
-        &format!("kubectl set env {operator} CAIRN_OPERATOR_CRASHES{sign} && kubectl rollout status {operator}"),
-    )
-    .map(drop)
+    cluster
+        .run(&format!(
+            "kubectl set env {operator} CAIRN_OPERATOR_CRASHES{sign} && kubectl rollout status {operator}"
+        ))
+        .map(drop)
 }
 
 /// All of them, for a tenant, with an operator that ends after each of its changes. It needs `undo.enabled`.
@@ -67,10 +66,9 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     for (title, accident) in ALL {
         progress::during(title, |_| accident(&mut database))?;
     }
-    let log: String = run(
-        cluster,
-        &format!("kubectl logs -n {NAMESPACE} -l app.kubernetes.io/component=operator --tail=-1 | grep 'ending here'"),
-    )?;
+    let log: String = cluster.run(&format!(
+        "kubectl logs -n {NAMESPACE} -l app.kubernetes.io/component=operator --tail=-1 | grep 'ending here'"
+    ))?;
     println!("    the operator was ended {} times", log.lines().count());
     ensure!(
         PHASES.iter().all(|phase| log.contains(phase)),
@@ -86,10 +84,7 @@ pub(crate) fn happen(cluster: &Cluster, draw: usize) -> Result<&'static str> {
     let mut database: Database<'_> = Database::start(cluster, &format!("bank{draw}"), User::Administrator)?;
     accident(&mut database)?;
     patiently("the operator has returned its permissions", || {
-        run(
-            cluster,
-            "kubectl get clusterrolebindings >bindings && ! grep cairn-undo bindings",
-        )
+        cluster.run("kubectl get clusterrolebindings >bindings && ! grep cairn-undo bindings")
     })?;
     database.kubectl(&format!("delete namespace {} --wait=false", database.namespace))?;
     Ok(title)

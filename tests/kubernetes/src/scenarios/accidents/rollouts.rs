@@ -5,8 +5,6 @@ use serde_json::{Value, json};
 
 use super::database::Database;
 use crate::scenarios::claims::claim;
-use crate::scenarios::printed::{run, shows};
-use crate::scenarios::typing::{apply, delete};
 
 const UNDO: &str = "undo statefulset/db --yes";
 const DRY_RUN: &str = "undo statefulset/db --dry-run";
@@ -26,8 +24,7 @@ spec: {policyName: freeze, validationActions: [Deny]}
 ";
 
 fn has_snapshots(db: &Database<'_>, count: usize) -> Result<()> {
-    shows(
-        db.cluster,
+    db.cluster.shows(
         &format!("kubectl cairn snapshot list {}/wal", db.namespace),
         " ready ",
         count,
@@ -89,7 +86,7 @@ pub(super) fn after_more_attempts(db: &mut Database<'_>) -> Result<()> {
     db.is_broken_by("bad3")?;
     db.cairn(DRY_RUN, 0, &[&format!("back to revision {good}")])?;
     db.deploy_bad("bad4")?;
-    apply(db.cluster, "freeze", FREEZE)?;
+    db.cluster.apply("freeze", FREEZE)?;
     db.cairn(DRY_RUN, 0, &["--to-revision chooses", &good])?;
     db.create(
         "WorkloadRollback",
@@ -100,7 +97,7 @@ pub(super) fn after_more_attempts(db: &mut Database<'_>) -> Result<()> {
     db.kubectl("scale statefulset/db --replicas=1")?;
     db.until("describe pod db-0 | grep 'being reverted together'")?;
     db.with_quota("--snapshots 0", || db.kubectl("delete workloadrollback it").map(drop))?;
-    delete(db.cluster, "freeze")?;
+    db.cluster.delete("freeze")?;
     db.is_broken_by("bad4")?;
     db.kubectl("exec db-0 -- grep -x 0 /tmp/found")?;
     db.cairn(&format!("{UNDO} --to-revision {good}"), 0, &[])?;
@@ -109,26 +106,23 @@ pub(super) fn after_more_attempts(db: &mut Database<'_>) -> Result<()> {
 
 /// One `VolumeRevert` takes both PVCs back to a group snapshot.
 pub(super) fn both_claims(db: &mut Database<'_>) -> Result<()> {
-    run(
-        db.cluster,
-        &format!(
-            "kubectl cairn snapshot create {0}/data-db-0 {0}/wal --name noon",
-            db.namespace
-        ),
-    )?;
+    db.cluster.run(&format!(
+        "kubectl cairn snapshot create {0}/data-db-0 {0}/wal --name noon",
+        db.namespace
+    ))?;
     db.kubectl("exec db-0 -- psql -c 'delete from orders' -c checkpoint")?;
     for claim in ["data-db-0", "wal"] {
-        run(
-            db.cluster,
-            &format!("kubectl cairn snapshot create {}/{claim} --name apart", db.namespace),
-        )?;
+        db.cluster.run(&format!(
+            "kubectl cairn snapshot create {}/{claim} --name apart",
+            db.namespace
+        ))?;
     }
     db.cairn(&format!("{UNDO} --to apart"), 1, &["not taken at one instant"])?;
     for claim in ["data-db-0", "wal"] {
-        run(
-            db.cluster,
-            &format!("kubectl cairn snapshot delete {}/{claim}@apart --now", db.namespace),
-        )?;
+        db.cluster.run(&format!(
+            "kubectl cairn snapshot delete {}/{claim}@apart --now",
+            db.namespace
+        ))?;
     }
     db.create("VolumeRevert", &json!({"claim": "data-db-0", "snapshot": "noon"}))?;
     db.until("get volumerevert it -o wide | grep 'RevertFailed.*also writes PVC wal'")?;

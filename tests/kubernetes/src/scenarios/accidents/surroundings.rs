@@ -11,8 +11,7 @@ use crate::cluster::Cluster;
 use crate::scenarios::installation::NAMESPACE;
 use crate::scenarios::installation::replica_count;
 use crate::scenarios::plugin::shell;
-use crate::scenarios::printed::run;
-use crate::scenarios::typing::{apply, patiently};
+use crate::scenarios::typing::patiently;
 
 const UNDO: &str = "undo statefulset/db --yes";
 
@@ -23,7 +22,7 @@ struct App<'a> {
 
 impl App<'_> {
     fn kubectl(&self, words: &str) -> Result<String> {
-        run(self.cluster, &format!("kubectl -n {} {words}", self.namespace))
+        self.cluster.run(&format!("kubectl -n {} {words}", self.namespace))
     }
 
     fn until(&self, words: &str) -> Result<String> {
@@ -45,7 +44,7 @@ impl App<'_> {
 
     fn apply(&self, version: &str, kind: &str, name: &str, spec: &Value) -> Result<()> {
         let object: Value = json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": self.namespace}, "spec": spec});
-        apply(self.cluster, self.namespace, &object.to_string())
+        self.cluster.apply(self.namespace, &object.to_string())
     }
 
     fn claim(&self, name: &str, class: &str, source: &Value) -> Result<()> {
@@ -96,7 +95,7 @@ impl App<'_> {
             "kubectl cairn volume points {}/{claim} | grep {revision}",
             self.namespace
         );
-        patiently(&noted, || run(self.cluster, &noted)).map(drop)
+        patiently(&noted, || self.cluster.run(&noted)).map(drop)
     }
 
     fn revert(&self, name: &str, spec: &Value) -> Result<()> {
@@ -107,7 +106,7 @@ impl App<'_> {
     fn first_point(&self) -> Result<String> {
         let list: String = format!("kubectl cairn volume points {}/own-db-0 -o json", self.namespace);
         let names: String = format!("{list} | grep -o 'point-[^\"]*' | head -1");
-        Ok(run(self.cluster, &names)?.trim().to_owned())
+        Ok(self.cluster.run(&names)?.trim().to_owned())
     }
 }
 
@@ -125,10 +124,8 @@ fn other_requests(app: &App<'_>) -> Result<()> {
     app.revert("forgotten", &json!({"claim": "own-db-0", "snapshot": spec["snapshot"]}))?;
     app.cairn(UNDO, 4, "VolumeRevert forgotten is about to revert")?;
     app.kubectl("delete volumerevert forgotten")?;
-    run(
-        app.cluster,
-        &format!("kubectl cairn tenant set {} --snapshots 2", app.namespace),
-    )?;
+    app.cluster
+        .run(&format!("kubectl cairn tenant set {} --snapshots 2", app.namespace))?;
     app.cairn("undo statefulset/db --dry-run", 1, "with --yes")?;
     app.cairn(UNDO, 0, "")?;
     app.has("db-0", "own", "aa")
@@ -211,10 +208,9 @@ fn retained(app: &App<'_>) -> Result<()> {
 /// The provisioner is away, so a volume that would bypass the bin can still be saved.
 fn intercepted(app: &App<'_>) -> Result<()> {
     let controller = |replicas: u32| {
-        run(
-            app.cluster,
-            &format!("kubectl scale -n {NAMESPACE} deployment/cairn-csi-controller --replicas={replicas}"),
-        )
+        app.cluster.run(&format!(
+            "kubectl scale -n {NAMESPACE} deployment/cairn-csi-controller --replicas={replicas}"
+        ))
     };
     app.claim("brief", "cairn-unbinned", &Value::Null)?;
     app.deploy("a", &["brief"], 1, 0)?;
@@ -228,15 +224,14 @@ fn intercepted(app: &App<'_>) -> Result<()> {
     })?;
     controller(0)?;
     patiently("the provisioner has ended", || {
-        run(
-            app.cluster,
-            &format!("kubectl get pods -n {NAMESPACE} >pods && ! grep csi-controller pods"),
-        )
+        app.cluster.run(&format!(
+            "kubectl get pods -n {NAMESPACE} >pods && ! grep csi-controller pods"
+        ))
     })?;
     app.kubectl("delete pvc brief")?;
     app.apply("cairn.storage/v1alpha1", "VolumeUndelete", "it", &json!({}))?;
     patiently("it is in the bin", || {
-        run(app.cluster, &format!("kubectl cairn bin list | grep {volume}"))
+        app.cluster.run(&format!("kubectl cairn bin list | grep {volume}"))
     })?;
     controller(2)?;
     app.until("get volumeundelete it | grep Succeeded")?;
@@ -263,7 +258,7 @@ pub(in crate::scenarios) fn prove(cluster: &Cluster) -> Result<()> {
         }
         class.to_string()
     });
-    apply(cluster, "classes", &classes.join("\n"))?;
+    cluster.apply("classes", &classes.join("\n"))?;
     let one = |(namespace, case): Case| {
         let app: App<'_> = App { cluster, namespace };
         app.kubectl(&format!("create namespace {namespace}"))?;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::cluster::Cluster;
 use crate::scenarios::claims::claim;
 use crate::scenarios::installation::NAMESPACE;
-use crate::scenarios::typing::{apply, await_fields, patiently, typed};
+use crate::scenarios::typing::patiently;
 use crate::scenarios::{alerts, backups, installation, plugin};
 
 const TOKEN: &str = "hvs.not-for-support";
@@ -44,8 +44,8 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     progress::during("helm install", |_| {
         installation::install(cluster, &["preflight.enabled=false", &variable[0], &variable[1]])
     })?;
-    apply(cluster, "tenant", &format!("{}---\n{SCHEDULES}", claim(PRIVATE, "")))?;
-    await_fields(cluster, &format!("pod/{PRIVATE}"), "{.status.phase}", "Running")?;
+    cluster.apply("tenant", &format!("{}---\n{SCHEDULES}", claim(PRIVATE, "")))?;
+    cluster.await_fields(&format!("pod/{PRIVATE}"), "{.status.phase}", "Running")?;
     progress::during("the chart's monitors get names over TLS", |_| {
         monitors_get_names(cluster)
     })?;
@@ -81,7 +81,7 @@ fn pods_are_marked_for_tls(cluster: &Cluster) -> Result<()> {
             r"get pods -n {NAMESPACE} -l app.kubernetes.io/component={component} -o jsonpath={{.items[*].metadata.annotations.cairn\.storage/metrics-scheme}}"
         );
         patiently("the operator marks the pods", || {
-            let marks: String = typed(cluster, &line)?;
+            let marks: String = cluster.typed(&line)?;
             ensure!(
                 marks.trim().split(' ').all(|mark| mark == "https"),
                 "{component} has '{marks}'"
@@ -105,7 +105,7 @@ fn a_pod_gets_no_names(cluster: &Cluster) -> Result<()> {
         );
         let fetch: String = format!(
             "for host in {}; do for path in healthz metrics; do wget -qO- http://$host:{port}/$path || exit 1; done; done",
-            typed(cluster, &pods)?
+            cluster.typed(&pods)?
         );
         let pages: String = backups::shell(cluster, PRIVATE, &fetch)?;
         ensure!(pages.contains(metric), "{component} lacks {metric}");
@@ -118,11 +118,11 @@ fn a_pod_gets_no_names(cluster: &Cluster) -> Result<()> {
 }
 
 fn status_gives_no_certificate(cluster: &Cluster) -> Result<()> {
-    apply(cluster, "agent", AGENT)?;
+    cluster.apply("agent", AGENT)?;
     let first: String = format!(
         "get pods -n {NAMESPACE} -l app.kubernetes.io/component=engine -o jsonpath={{.items[0].metadata.name}}"
     );
-    let pod: String = typed(cluster, &first)?;
+    let pod: String = cluster.typed(&first)?;
     let replace = |path: &str| json!([{"op": "replace", "path": path, "value": "other"}]);
     let request: Value = json!([
         {"op": "test", "path": "/status/initContainerStatuses/0/name", "value": "request-certificate"},

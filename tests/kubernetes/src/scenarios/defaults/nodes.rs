@@ -7,8 +7,6 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, DISK_MODEL};
 use crate::scenarios::claims::only_claim;
 use crate::scenarios::plugin::{self, shell};
-use crate::scenarios::printed::shows;
-use crate::scenarios::typing::{apply, await_fields, get, on_node, typed, wish};
 use crate::scenarios::{directories, installation};
 
 const OWN_DEVICES: &str = "cairn.storage/own-devices";
@@ -18,11 +16,10 @@ const NODES: &str = "{.status.claimed[*].node}";
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     plugin::install_built(cluster)?;
     directories::make_filesystems(cluster)?;
-    typed(cluster, &format!("label nodes --all {OWN_DEVICES}-"))?;
+    cluster.typed(&format!("label nodes --all {OWN_DEVICES}-"))?;
     // The nodes' roots are overlays, which no pool takes. This is the disk that has their state, and later mounts do not hide it.
     for node in cluster.nodes() {
-        on_node(
-            cluster,
+        cluster.run_on(
             &node,
             "mkdir /var/log/data /data; mount --bind /var/log/data /data; mount --make-private /data; mount --make-shared /data",
         )?;
@@ -51,34 +48,32 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
 
 fn await_message(cluster: &Cluster, pool: &str, text: &str, times: usize) -> Result<()> {
     let line: String = format!("kubectl get storagepool {pool} -o jsonpath='{CLAIMED}'");
-    shows(cluster, &line, text, times)
+    cluster.shows(&line, text, times)
 }
 
 fn create_pool(cluster: &Cluster, name: &str, spec: &Value) -> Result<()> {
     let pool: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "StoragePool", "metadata": {"name": name}, "spec": spec});
-    apply(cluster, name, &pool.to_string())
+    cluster.apply(name, &pool.to_string())
 }
 
 fn is_blank(cluster: &Cluster, node: &str, device: &str) -> bool {
-    on_node(cluster, node, &format!("cmp -n 1048576 {device} /dev/zero")).is_ok()
+    cluster
+        .run_on(node, &format!("cmp -n 1048576 {device} /dev/zero"))
+        .is_ok()
 }
 
 fn unmounted_directory(cluster: &Cluster) -> Result<()> {
     await_message(cluster, "data", "is on the node's root filesystem", 3)?;
     let mount: &str =
         "truncate -s 1G /var/log/data.ext4; mkfs.ext4 -q /var/log/data.ext4; mount -o loop /var/log/data.ext4 /data";
-    on_node(cluster, "node1", mount)?;
-    await_fields(cluster, "storagepool/data", NODES, "node1")?;
+    cluster.run_on("node1", mount)?;
+    cluster.await_fields("storagepool/data", NODES, "node1")?;
     for node in cluster.nodes() {
-        let files: String = on_node(cluster, &node, "ls -A /var/log/data")?;
+        let files: String = cluster.run_on(&node, "ls -A /var/log/data")?;
         ensure!(files.is_empty(), "the root filesystem of {node} has {files}");
     }
-    wish(
-        cluster,
-        "storagepool/data",
-        r#"{"directory":{"allowRootFilesystem":true}}"#,
-    )?;
-    await_fields(cluster, "storagepool/data", "{.status.nodes}", "3")
+    cluster.wish("storagepool/data", r#"{"directory":{"allowRootFilesystem":true}}"#)?;
+    cluster.await_fields("storagepool/data", "{.status.nodes}", "3")
 }
 
 fn containers(cluster: &Cluster) -> Result<()> {
@@ -91,55 +86,50 @@ fn containers(cluster: &Cluster) -> Result<()> {
     for node in cluster.nodes() {
         ensure!(is_blank(cluster, &node, "/dev/sda"), "the disk of {node} was formatted");
     }
-    typed(cluster, &format!("label node node1 {OWN_DEVICES}=true"))?;
-    await_fields(cluster, "storagepool/all", NODES, "node1")
+    cluster.typed(&format!("label node node1 {OWN_DEVICES}=true"))?;
+    cluster.await_fields("storagepool/all", NODES, "node1")
 }
 
 /// A test cannot have the kernel rename devices, so the name is a link, as udev's rules make them.
 fn renamed_device(cluster: &Cluster) -> Result<()> {
-    on_node(cluster, "node2", "ln -s sda /dev/listed")?;
+    cluster.run_on("node2", "ln -s sda /dev/listed")?;
     let selector = |devices: &[&str]| json!({"selector": {"nodes": ["node2"], "devices": devices}});
     create_pool(cluster, "listed", &selector(&["/dev/listed"]))?;
     let first: &str = "/dev/disk/by-id/scsi-CAIRN-node2-sda";
-    await_fields(cluster, "storagepool/listed", "{.status.bindings[*].device}", first)?;
+    cluster.await_fields("storagepool/listed", "{.status.bindings[*].device}", first)?;
     let other: &str = "/dev/disk/by-id/scsi-other";
     let pass_on: String = format!(
         "truncate -s 300M /var/log/other; device=$(losetup --find --show /var/log/other); ln -s $device {other}; ln -sf $device /dev/listed"
     );
-    on_node(cluster, "node2", &pass_on)?;
+    cluster.run_on("node2", &pass_on)?;
     await_message(cluster, "listed", "was the name of another device", 1)?;
     ensure!(is_blank(cluster, "node2", other), "the other device was formatted");
-    wish(
-        cluster,
-        "storagepool/listed",
-        &selector(&["/dev/listed", other]).to_string(),
-    )?;
-    await_fields(cluster, "storagepool/listed", "{.status.disks}", "2")
+    cluster.wish("storagepool/listed", &selector(&["/dev/listed", other]).to_string())?;
+    cluster.await_fields("storagepool/listed", "{.status.disks}", "2")
 }
 
 fn encrypted_migration(cluster: &Cluster) -> Result<()> {
     for name in ["old", "new"] {
         let class: Value = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
             "provisioner": "csi.cairn.storage", "parameters": {"encrypted": "true"}});
-        apply(cluster, name, &class.to_string())?;
+        cluster.apply(name, &class.to_string())?;
     }
-    apply(
-        cluster,
+    cluster.apply(
         "secret",
         &only_claim("secret", "").replace("ClassName: cairn", "ClassName: old"),
     )?;
-    await_fields(cluster, "pvc/secret", "{.status.phase}", "Bound")?;
+    cluster.await_fields("pvc/secret", "{.status.phase}", "Bound")?;
     let refuses = |witness: &str| {
         let said: String = shell(cluster, "kubectl cairn migrate secret").run()?.text();
         ensure!(said.contains(&format!("is encrypted, as {witness} shows")), "{said}");
-        let claims: String = get(cluster, "pvc", "{.items[*].spec.storageClassName}")?;
+        let claims: String = cluster.get("pvc", "{.items[*].spec.storageClassName}")?;
         ensure!(claims == "old", "there are PVCs of the classes {claims}");
         Ok(())
     };
     refuses("its parameter encrypted")?;
-    typed(cluster, "delete storageclass old")?;
+    cluster.typed("delete storageclass old")?;
     refuses("`cairn volume show`")?;
     shell(cluster, "kubectl cairn migrate secret --dry-run --ignore-encryption").ok()?;
     shell(cluster, "kubectl cairn migrate secret --class new").ok()?;
-    shows(cluster, "kubectl cairn volume show default/secret", "Encryption:", 1)
+    cluster.shows("kubectl cairn volume show default/secret", "Encryption:", 1)
 }

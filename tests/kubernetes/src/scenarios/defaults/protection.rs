@@ -9,8 +9,7 @@ use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 use crate::scenarios::claims::{claim, only_claim};
 use crate::scenarios::installation::NAMESPACE;
-use crate::scenarios::printed::{run, shows};
-use crate::scenarios::typing::{apply, await_fields, get, patiently, typed, wish};
+use crate::scenarios::typing::patiently;
 use crate::scenarios::{backups, installation, plugin};
 
 const CLAIMS: [&str; 2] = ["data", "wal"];
@@ -38,7 +37,7 @@ fn create(cluster: &Cluster, kind: &str, [namespace, name]: [&str; 2], spec: &Va
     let metadata: Value = json!({"namespace": namespace, "name": name});
     let object: Value =
         json!({"apiVersion": "cairn.storage/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec});
-    apply(cluster, name, &object.to_string())
+    cluster.apply(name, &object.to_string())
 }
 
 fn schedule_backups(cluster: &Cluster, namespace: &str, name: &str) -> Result<()> {
@@ -48,9 +47,9 @@ fn schedule_backups(cluster: &Cluster, namespace: &str, name: &str) -> Result<()
 
 /// Makes the schedule due once, at the next minute, and returns the end of its snapshots' names.
 fn trigger(cluster: &Cluster) -> Result<String> {
-    let next: String = run(cluster, "date -u -d '+1 minute' '+%M %H %d %m *,once-%Y%m%d-%H%M'")?;
+    let next: String = cluster.run("date -u -d '+1 minute' '+%M %H %d %m *,once-%Y%m%d-%H%M'")?;
     let (cron, name): (&str, &str) = next.trim().split_once(',').context("no date")?;
-    wish(cluster, SCHEDULE, &json!({"schedule": cron}).to_string())?;
+    cluster.wish(SCHEDULE, &json!({"schedule": cron}).to_string())?;
     Ok(name.to_owned())
 }
 
@@ -64,12 +63,12 @@ fn await_snapshots(cluster: &Cluster, times: &[(&str, bool)]) -> Result<()> {
     };
     let expected: Vec<String> = CLAIMS.into_iter().flat_map(of_claim).collect();
     let path: &str = r#"{range .items[?(@.metadata.name!="manual")]}{.metadata.name}={.status.readyToUse} {end}"#;
-    await_fields(cluster, "volumesnapshots", path, &expected.join(" "))
+    cluster.await_fields("volumesnapshots", path, &expected.join(" "))
 }
 
 /// Restores both PVCs into a new namespace, and compares their last numbers.
 fn check_instant(cluster: &Cluster, namespace: &str, source: impl Fn(&str) -> Result<String>) -> Result<()> {
-    typed(cluster, &format!("create namespace {namespace}"))?;
+    cluster.typed(&format!("create namespace {namespace}"))?;
     create(
         cluster,
         "VolumeGrant",
@@ -77,37 +76,36 @@ fn check_instant(cluster: &Cluster, namespace: &str, source: impl Fn(&str) -> Re
         &json!({"to": [namespace], "claims": CLAIMS}),
     )?;
     for claim in CLAIMS {
-        run(
-            cluster,
-            &format!("kubectl cairn branch default --to {namespace} {}", source(claim)?),
-        )?;
+        cluster.run(&format!(
+            "kubectl cairn branch default --to {namespace} {}",
+            source(claim)?
+        ))?;
     }
     let idle: String = include_str!("protection.yaml").replace("- for n in", "- sleep 999999; for n in");
-    apply(
-        cluster,
+    cluster.apply(
         "reader",
         &idle.replace("{name: db}", &format!("{{name: db, namespace: {namespace}}}")),
     )?;
     let last = |claim: &str| -> Result<u64> {
-        Ok(typed(cluster, &format!("exec -n {namespace} db -- tail -1 /{claim}/numbers"))?.parse()?)
+        Ok(cluster
+            .typed(&format!("exec -n {namespace} db -- tail -1 /{claim}/numbers"))?
+            .parse()?)
     };
     let (data, wal): (u64, u64) = (last("data")?, last("wal")?);
     ensure!(
         (data..=data + 1).contains(&wal),
         "the data is at {data}, and the WAL at {wal}"
     );
-    typed(cluster, &format!("delete pod db -n {namespace} --wait=false")).map(drop)
+    cluster
+        .typed(&format!("delete pod db -n {namespace} --wait=false"))
+        .map(drop)
 }
 
 fn together(cluster: &Cluster) -> Result<()> {
-    apply(
-        cluster,
-        "claims",
-        &CLAIMS.map(|name| only_claim(name, "")).join("---\n"),
-    )?;
-    apply(cluster, "db", include_str!("protection.yaml"))?;
+    cluster.apply("claims", &CLAIMS.map(|name| only_claim(name, "")).join("---\n"))?;
+    cluster.apply("db", include_str!("protection.yaml"))?;
     backups::add_target(cluster, "vault", &backups::serve(cluster)?)?;
-    typed(cluster, "exec db -- grep -x 2 /data/numbers")?;
+    cluster.typed("exec db -- grep -x 2 /data/numbers")?;
     create(
         cluster,
         "SnapshotSchedule",
@@ -116,10 +114,10 @@ fn together(cluster: &Cluster) -> Result<()> {
     )?;
     let time: String = trigger(cluster)?;
     schedule_backups(cluster, "default", "yearly")?;
-    shows(cluster, "kubectl get backups.cairn.storage", "yearly", CLAIMS.len())?;
+    cluster.shows("kubectl get backups.cairn.storage", "yearly", CLAIMS.len())?;
     check_instant(cluster, "backups", |claim| {
         let path: String = format!(r#"{{.items[?(@.spec.claim=="{claim}")].metadata.name}}"#);
-        Ok(format!("--backup {}", get(cluster, "backups.cairn.storage", &path)?))
+        Ok(format!("--backup {}", cluster.get("backups.cairn.storage", &path)?))
     })?;
     await_snapshots(cluster, &[(&time, true)])?;
     check_instant(cluster, "snapshots", |claim| Ok(format!("--snapshot {claim}-{time}")))
@@ -129,42 +127,38 @@ fn together(cluster: &Cluster) -> Result<()> {
 fn grant(cluster: &Cluster) -> Result<()> {
     let state: &str = "kubectl get backupschedule theirs -n snapshots";
     schedule_backups(cluster, "snapshots", "theirs")?;
-    shows(cluster, state, "Scheduled", 1)?;
-    typed(cluster, "delete namespace snapshots")?;
-    typed(cluster, "create namespace snapshots")?;
+    cluster.shows(state, "Scheduled", 1)?;
+    cluster.typed("delete namespace snapshots")?;
+    cluster.typed("create namespace snapshots")?;
     let branch: &str = "kubectl cairn branch default --to snapshots wal";
-    run(
-        cluster,
-        &format!("! {branch} 2>refusal && grep 'created again' refusal"),
-    )?;
+    cluster.run(&format!("! {branch} 2>refusal && grep 'created again' refusal"))?;
 
-    apply(
-        cluster,
+    cluster.apply(
         "empty",
         &claim("data", "").replace("{name: data}", "{name: data, namespace: snapshots}"),
     )?;
     schedule_backups(cluster, "snapshots", "theirs")?;
-    shows(cluster, state, "ClaimReplaced", 1)?;
-    typed(cluster, "annotate pvc data -n snapshots cairn.storage/new-volume=true")?;
-    shows(cluster, state, "Scheduled", 1)?;
-    await_fields(
-        cluster,
+    cluster.shows(state, "ClaimReplaced", 1)?;
+    cluster.typed("annotate pvc data -n snapshots cairn.storage/new-volume=true")?;
+    cluster.shows(state, "Scheduled", 1)?;
+    cluster.await_fields(
         "backuptarget/vault",
         "{.status.orphaned[*].claim}",
         "snapshots/data snapshots/wal",
     )?;
 
-    wish(cluster, "volumegrant/snapshots", r#"{"allowRecreated": true}"#)?;
-    run(cluster, branch)?;
-    typed(cluster, "delete namespace snapshots backups --wait=false").map(drop)
+    cluster.wish("volumegrant/snapshots", r#"{"allowRecreated": true}"#)?;
+    cluster.run(branch)?;
+    cluster
+        .typed("delete namespace snapshots backups --wait=false")
+        .map(drop)
 }
 
 fn replace_secret(cluster: &Cluster) -> Result<()> {
     let key = || {
-        typed(
-            cluster,
-            &format!("get secret cairn-backup -n {NAMESPACE} -o jsonpath={{.data.recoveryKey}}"),
-        )
+        cluster.typed(&format!(
+            "get secret cairn-backup -n {NAMESPACE} -o jsonpath={{.data.recoveryKey}}"
+        ))
     };
     let before: String = key()?;
     let secret: String = format!(
@@ -172,10 +166,7 @@ fn replace_secret(cluster: &Cluster) -> Result<()> {
         s3::KEY_ID,
         s3::SECRET
     );
-    run(
-        cluster,
-        &format!("{secret} --dry-run=client -o yaml | kubectl replace -f -"),
-    )?;
+    cluster.run(&format!("{secret} --dry-run=client -o yaml | kubectl replace -f -"))?;
     patiently("the recovery key is back", || {
         ensure!(!before.is_empty() && key()? == before, "it is not");
         Ok(())
@@ -190,25 +181,20 @@ fn hook(cluster: &Cluster) -> Result<String> {
         ["default", "full"],
         &json!({"snapshots": CLAIMS.len()}),
     )?;
-    shows(cluster, "kubectl get storagequota full -o yaml", "snapshots: 2 of 2", 1)?;
-    typed(cluster, "annotate pod db cairn.storage/pre-snapshot=true")?;
+    cluster.shows("kubectl get storagequota full -o yaml", "snapshots: 2 of 2", 1)?;
+    cluster.typed("annotate pod db cairn.storage/pre-snapshot=true")?;
     let time: String = trigger(cluster)?;
     schedule_backups(cluster, "default", "hooked")?;
     for schedule in [SCHEDULE, "backupschedule/hooked"] {
-        await_fields(cluster, schedule, READY, "Failed")?;
-        shows(
-            cluster,
-            &format!("kubectl get {schedule} -o wide"),
-            "hooks.namespaces",
-            1,
-        )?;
+        cluster.await_fields(schedule, READY, "Failed")?;
+        cluster.shows(&format!("kubectl get {schedule} -o wide"), "hooks.namespaces", 1)?;
     }
-    let taken: String = typed(cluster, "get volumesnapshots,backups.cairn.storage -o name")?;
+    let taken: String = cluster.typed("get volumesnapshots,backups.cairn.storage -o name")?;
     ensure!(!taken.contains(&time) && !taken.contains("hooked"), "{taken}");
-    typed(cluster, "delete backupschedules --all")?;
-    typed(cluster, "annotate pod db cairn.storage/pre-snapshot-")?;
+    cluster.typed("delete backupschedules --all")?;
+    cluster.typed("annotate pod db cairn.storage/pre-snapshot-")?;
     await_snapshots(cluster, &[(&time, true)])?;
-    typed(cluster, "delete storagequota/full pod/db")?;
+    cluster.typed("delete storagequota/full pod/db")?;
     Ok(time)
 }
 
@@ -216,34 +202,34 @@ fn hook(cluster: &Cluster) -> Result<String> {
 fn salvage(cluster: &Cluster, intact: &str) -> Result<()> {
     let nodes: Vec<String> = cluster.nodes();
     let (survivor, others): (&String, &[String]) = nodes.split_last().context("no node")?;
-    wish(cluster, SCHEDULE, r#"{"keep": {"latest": 2}}"#)?;
+    cluster.wish(SCHEDULE, r#"{"keep": {"latest": 2}}"#)?;
     cluster.inflict(Fault::PowerOff, survivor)?;
-    apply(cluster, "manual", MANUAL)?;
+    cluster.apply("manual", MANUAL)?;
     let lost: String = trigger(cluster)?;
     await_snapshots(cluster, &[(intact, true), (&lost, true)])?;
-    await_fields(cluster, "volumesnapshot/manual", "{.status.readyToUse}", "true")?;
+    cluster.await_fields("volumesnapshot/manual", "{.status.readyToUse}", "true")?;
 
     for node in others {
         cluster.inflict(Fault::PowerOff, node)?;
-        typed(cluster, &format!("cordon {node}"))?;
+        cluster.typed(&format!("cordon {node}"))?;
     }
     cluster.inflict(Fault::PowerOn, survivor)?;
     for node in others {
         let stranded: String = format!("-l app.kubernetes.io/component!=engine --field-selector spec.nodeName={node}");
-        typed(cluster, &format!("delete pods -n {NAMESPACE} {stranded} --force"))?;
+        cluster.typed(&format!("delete pods -n {NAMESPACE} {stranded} --force"))?;
     }
-    let cairn = |words: &str| patiently(words, || run(cluster, &format!("kubectl cairn {words}")));
+    let cairn = |words: &str| patiently(words, || cluster.run(&format!("kubectl cairn {words}")));
     cairn("cluster salvage --yes")?;
     for claim in CLAIMS {
         cairn(&format!("volume salvage default/{claim} --yes"))?;
     }
     await_snapshots(cluster, &[(intact, true), (&lost, false)])?;
-    await_fields(cluster, "volumesnapshot/manual", "{.status.readyToUse}", "false")?;
+    cluster.await_fields("volumesnapshot/manual", "{.status.readyToUse}", "false")?;
 
     let new: String = trigger(cluster)?;
     await_snapshots(cluster, &[(intact, true), (&new, true)])?;
     let left: String = cairn("snapshot list")?;
-    let uid: String = get(cluster, "volumesnapshot/manual", "{.metadata.uid}")?;
+    let uid: String = cluster.get("volumesnapshot/manual", "{.metadata.uid}")?;
     ensure!(!left.contains(&uid), "a lost snapshot was taken again: {left}");
-    typed(cluster, "delete volumesnapshot manual").map(drop)
+    cluster.typed("delete volumesnapshot manual").map(drop)
 }

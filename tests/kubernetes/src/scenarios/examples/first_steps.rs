@@ -11,8 +11,7 @@ use super::{Page, as_printed, await_shop, bind, has_orders, open_shop, unprinted
 use crate::cluster::faults::Fault;
 use crate::cluster::{CONTROL_PROGRAMS, Cluster, DISK_MODEL};
 use crate::scenarios::claims::only_claim;
-use crate::scenarios::printed::run;
-use crate::scenarios::typing::{apply, await_fields, on_node, patiently, typed};
+use crate::scenarios::typing::patiently;
 
 pub(super) const PAGES: [Page; 5] = [
     ("start/getting-started.md", getting_started),
@@ -39,7 +38,7 @@ fn copy_while_stopped(cluster: &Cluster, from: &str, to: &str) -> Result<()> {
     CONTROL_PROGRAMS
         .iter()
         .try_for_each(|program| cluster.inflict(Fault::Start, program))?;
-    typed(cluster, "get nodes").map(drop)
+    cluster.typed("get nodes").map(drop)
 }
 
 /// The nodes reboot, since their watches would wait for revisions that etcd no longer has.
@@ -65,11 +64,11 @@ fn etcd_restore(page: &mut Example, cluster: &Cluster) -> Result<()> {
     open_shop(cluster)?;
     unprinted(cluster, "kubectl cairn bin empty --yes")?;
     copy_while_stopped(cluster, "etcd", "etcd-monday")?;
-    apply(cluster, "logs", &only_claim("logs", ""))?;
-    await_fields(cluster, "pv", "{.items[*].status.phase}", "Bound Bound")?;
+    cluster.apply("logs", &only_claim("logs", ""))?;
+    cluster.await_fields("pv", "{.items[*].status.phase}", "Bound Bound")?;
     restore(cluster, "etcd-monday")?;
     patiently("the database has its volume again", || {
-        typed(cluster, "exec -n shop db-0 -- cat /data/orders")
+        cluster.typed("exec -n shop db-0 -- cat /data/orders")
     })?;
     await_shop(cluster)?;
     page.run_rest(cluster)
@@ -80,11 +79,11 @@ fn new_kubernetes(page: &mut Example, cluster: &Cluster) -> Result<()> {
     restore(cluster, EMPTY)?;
     for node in cluster.nodes() {
         patiently("the node is on", || {
-            on_node(cluster, &node, "rm -rf /var/lib/cairn/certificates")
+            cluster.run_on(&node, "rm -rf /var/lib/cairn/certificates")
         })?;
     }
     page.run_rest(cluster)?;
-    let volume: String = run(cluster, "kubectl cairn volume list | awk '/shop.data/ {printf $1}'")?;
+    let volume: String = cluster.run("kubectl cairn volume list | awk '/shop.data/ {printf $1}'")?;
     unprinted(cluster, "kubectl create namespace shop")?;
     bind(cluster, &volume, |both| both.replace("ext4", "xfs"))?;
     has_orders(cluster, "shop", &volume)

@@ -6,8 +6,7 @@ use cairn_tests::manual::example::Example;
 use super::{Page, await_shop, has_orders, open_shop, unprinted};
 use crate::cluster::Cluster;
 use crate::scenarios::installation;
-use crate::scenarios::printed::shows;
-use crate::scenarios::typing::{patiently, typed};
+use crate::scenarios::typing::patiently;
 
 pub(super) const PAGES: [Page; 3] = [
     ("operations/revert.md", roll_back),
@@ -29,11 +28,8 @@ fn roll_back(page: &mut Example, cluster: &Cluster) -> Result<()> {
             &format!("kubectl -n shop set env statefulset/db VERSION={version}"),
         )?;
         await_shop(cluster)?;
-        let revision: String = typed(
-            cluster,
-            "get -n shop statefulset/db -o jsonpath={.status.updateRevision}",
-        )?;
-        shows(cluster, "kubectl cairn volume points shop/data", &revision, 1)?;
+        let revision: String = cluster.typed("get -n shop statefulset/db -o jsonpath={.status.updateRevision}")?;
+        cluster.shows("kubectl cairn volume points shop/data", &revision, 1)?;
     }
     unprinted(
         cluster,

@@ -19,8 +19,6 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::installation::{self, PUBLISHED};
-use super::printed::{run as run_line, shows};
-use super::typing::apply;
 use super::{Hardware, begin, end, image_of, plugin, shared_filesystem};
 use crate::cluster::Cluster;
 
@@ -103,14 +101,12 @@ fn as_printed(page: &mut Example, cluster: &Cluster) -> Result<()> {
 
 /// Runs lines that no page shows.
 fn unprinted(cluster: &Cluster, lines: &str) -> Result<()> {
-    lines
-        .lines()
-        .try_for_each(|line| run_line(cluster, line.trim()).map(drop))
+    lines.lines().try_for_each(|line| cluster.run(line.trim()).map(drop))
 }
 
 /// The workload of most examples: the pod `db-0` in the namespace `shop`, with a file on the PVC `data`.
 fn open_shop(cluster: &Cluster) -> Result<()> {
-    apply(cluster, "shop", include_str!("shop.yaml"))?;
+    cluster.apply("shop", include_str!("shop.yaml"))?;
     await_shop(cluster)?;
     unprinted(
         cluster,
@@ -129,8 +125,8 @@ fn has_orders(cluster: &Cluster, namespace: &str, claim: &str) -> Result<()> {
         "containers": [{"name": "check", "image": "busybox:stable", "command": ["cat", "/data/orders"], "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": claim}}],
     }});
-    apply(cluster, "check", &pod.to_string())?;
-    shows(cluster, &format!("kubectl -n {namespace} logs check"), "42 orders", 1)?;
+    cluster.apply("check", &pod.to_string())?;
+    cluster.shows(&format!("kubectl -n {namespace} logs check"), "42 orders", 1)?;
     unprinted(cluster, "kubectl delete -f check.yaml")
 }
 
@@ -138,5 +134,5 @@ fn has_orders(cluster: &Cluster, namespace: &str, claim: &str) -> Result<()> {
 fn bind(cluster: &Cluster, volume: &str, edit: impl Fn(String) -> String) -> Result<()> {
     let file = |name: &str| example::file("kubernetes/static-provisioning.md", name);
     let both: String = format!("{}---\n{}", file("reports-pv.yaml")?, file("reports-pvc.yaml")?);
-    apply(cluster, "bound", &edit(both.replace("reports", volume)))
+    cluster.apply("bound", &edit(both.replace("reports", volume)))
 }

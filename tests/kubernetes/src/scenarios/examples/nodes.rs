@@ -7,8 +7,7 @@ use serde_json::Value;
 use super::{Page, as_printed, await_shop, unprinted};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
-use crate::scenarios::printed::shows;
-use crate::scenarios::typing::{await_fields, patiently};
+use crate::scenarios::typing::patiently;
 use crate::scenarios::{installation, replication_network, volumes};
 
 pub(super) const PAGES: [Page; 5] = [
@@ -53,11 +52,11 @@ fn node_failure(page: &mut Example, cluster: &Cluster) -> Result<()> {
     place_replicas(cluster)?;
     page.run_through("get pod", cluster)?;
     cluster.inflict(Fault::PowerOff, "node2")?;
-    shows(cluster, "kubectl -n shop get pods -o wide", " node1 ", 1)?;
+    cluster.shows("kubectl -n shop get pods -o wide", " node1 ", 1)?;
     await_shop(cluster)?;
     page.run_section("Example: a node loses power", cluster)?;
     cluster.inflict(Fault::PowerOn, "node2")?;
-    await_fields(cluster, "node/node2", "{.spec.taints[*].key}", "")?;
+    cluster.await_fields("node/node2", "{.spec.taints[*].key}", "")?;
     page.run_rest(cluster)
 }
 

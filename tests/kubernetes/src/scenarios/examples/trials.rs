@@ -9,8 +9,6 @@ use crate::cluster::Cluster;
 use crate::scenarios::backups::shell;
 use crate::scenarios::claims::claim;
 use crate::scenarios::installation;
-use crate::scenarios::printed::shows;
-use crate::scenarios::typing::apply;
 
 /// "Encrypt an existing volume", for the PVC `data-web-0`.
 pub(super) fn encrypt(cluster: &Cluster) -> Result<()> {
@@ -20,8 +18,7 @@ pub(super) fn encrypt(cluster: &Cluster) -> Result<()> {
         &format!("kubectl -n cairn-system create secret generic cairn-keys --from-literal=keys='main 1 {key}'"),
     )?;
     installation::upgrade(cluster, &["cluster.spec.encryption.secretName=cairn-keys"])?;
-    shows(
-        cluster,
+    cluster.shows(
         "kubectl get storagecluster cairn -o jsonpath={.spec.encryption}",
         "cairn-keys",
         1,
@@ -29,19 +26,14 @@ pub(super) fn encrypt(cluster: &Cluster) -> Result<()> {
     installation::await_ready(cluster)?;
     let class: Value = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "encrypted"},
         "provisioner": "csi.cairn.storage", "parameters": {"encrypted": "true", "sectorSize": "512"}});
-    apply(cluster, "encrypted", &class.to_string())?;
+    cluster.apply("encrypted", &class.to_string())?;
     unprinted(cluster, "kubectl cairn migrate data-web-0 --class encrypted")?;
-    shows(
-        cluster,
-        "kubectl cairn volume show default/data-web-0",
-        "Encryption:",
-        1,
-    )
+    cluster.shows("kubectl cairn volume show default/data-web-0", "Encryption:", 1)
 }
 
 /// "Repair a PVC": its clone is repaired as a raw device, and then mounted.
 pub(super) fn repair_filesystem(cluster: &Cluster) -> Result<()> {
-    apply(cluster, "notes", &claim("notes", "").replace("64Mi", "1Gi"))?;
+    cluster.apply("notes", &claim("notes", "").replace("64Mi", "1Gi"))?;
     shell(cluster, "notes", "echo 42 orders >/data/orders; sync")?;
     unprinted(
         cluster,
@@ -57,9 +49,9 @@ pub(super) fn repair_filesystem(cluster: &Cluster) -> Result<()> {
             "volumeDevices": [{"name": "disk", "devicePath": "/dev/repair"}]}],
         "volumes": [{"name": "disk", "persistentVolumeClaim": {"claimName": "repaired"}}],
     }});
-    apply(cluster, "repair", &pod.to_string())?;
+    cluster.apply("repair", &pod.to_string())?;
     // That is in e2fsck's last line.
-    shows(cluster, "kubectl -n shop logs repair", "non-contiguous", 1)?;
+    cluster.shows("kubectl -n shop logs repair", "non-contiguous", 1)?;
     unprinted(
         cluster,
         "kubectl -n shop delete pod/repair pvc/repaired

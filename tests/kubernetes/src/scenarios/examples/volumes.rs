@@ -9,8 +9,7 @@ use super::{Page, as_printed, await_shop, has_orders, open_shop, trials, unprint
 use crate::cluster::{Cluster, DISK_MODEL};
 use crate::scenarios::backups::serve;
 use crate::scenarios::installation;
-use crate::scenarios::printed::shows;
-use crate::scenarios::typing::{apply, patiently, typed};
+use crate::scenarios::typing::patiently;
 
 pub(super) const PAGES: [Page; 19] = [
     ("start/preflight.md", preflight),
@@ -88,17 +87,13 @@ fn backups(page: &mut Example, cluster: &Cluster) -> Result<()> {
 
 fn backup_tools(page: &mut Example, cluster: &Cluster) -> Result<()> {
     // A kubelet brings the new content of a Secret at once when its pod changes.
-    typed(
-        cluster,
-        "annotate pods -n cairn-system -l app.kubernetes.io/component=csi-controller --overwrite targets=new",
-    )?;
+    cluster
+        .typed("annotate pods -n cairn-system -l app.kubernetes.io/component=csi-controller --overwrite targets=new")?;
     page.run_rest(cluster)?;
-    let content: String = typed(
-        cluster,
-        "get volumesnapshot offsite -n shop -o jsonpath={.status.boundVolumeSnapshotContentName}",
-    )?;
+    let content: String =
+        cluster.typed("get volumesnapshot offsite -n shop -o jsonpath={.status.boundVolumeSnapshotContentName}")?;
     unprinted(cluster, "kubectl -n shop delete volumesnapshot offsite")?;
-    shows(cluster, "kubectl cairn backup list vault", "@snapshot-", 1)?;
+    cluster.shows("kubectl cairn backup list vault", "@snapshot-", 1)?;
     unprinted(cluster, &format!("kubectl delete volumesnapshotcontent {content}"))
 }
 
@@ -144,13 +139,13 @@ fn kubevirt(page: &mut Example, cluster: &Cluster) -> Result<()> {
 
 fn migration(page: &mut Example, cluster: &Cluster) -> Result<()> {
     let manifest: String = include_str!("../migration.yaml").replace("mover", "web");
-    apply(cluster, "web", &manifest)?;
+    cluster.apply("web", &manifest)?;
     patiently("the pod has a file", || {
         unprinted(cluster, "kubectl exec web-0 -- sh -c 'echo 42 orders >/data/orders'")
     })?;
     page.run_rest(cluster)?;
     trials::encrypt(cluster)?;
-    shows(cluster, "kubectl exec web-0 -- cat /data/orders", "42 orders", 1)?;
+    cluster.shows("kubectl exec web-0 -- cat /data/orders", "42 orders", 1)?;
     unprinted(
         cluster,
         r#"kubectl patch $(kubectl get pv -o name | grep pvc-) -p '{"spec":{"persistentVolumeReclaimPolicy":"Delete"}}'

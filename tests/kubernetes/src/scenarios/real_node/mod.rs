@@ -15,7 +15,7 @@ use super::claims::claim;
 use super::installation::NAMESPACE;
 use super::recorders::Recorders;
 use super::report::Report;
-use super::typing::{self, apply, await_fields, kubectl, on_node, patiently, typed};
+use super::typing::patiently;
 use super::{directories, faults, installation, plugin, shared_filesystem, upkeep, volumes};
 use crate::cluster::faults::Fault;
 use crate::cluster::pod_logs::PodLogs;
@@ -42,9 +42,9 @@ const PREFER_UBLK: &str = "echo blacklist nbd >/etc/modprobe.d/nbd.conf; echo ub
 fn install(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let platform: &str = "test $(stat -fc %T /sys/fs/cgroup) = cgroup2fs; test ! -e /sys/module/nbd; \
         systemd-inhibit --list | grep -q kubelet; uname -r";
-    let kernel: String = patiently("the node is as expected", || on_node(cluster, NODE, platform))?;
+    let kernel: String = patiently("the node is as expected", || cluster.run_on(NODE, platform))?;
     println!("    {NODE} runs Linux {}", kernel.trim());
-    typed(cluster, &format!("taint node {NODE} {TAINT}:NoSchedule"))?;
+    cluster.typed(&format!("taint node {NODE} {TAINT}:NoSchedule"))?;
     plugin::install_built(cluster)?;
     directories::make_filesystems(cluster)?;
     report.install_s = during("helm install, as printed", |_| {
@@ -113,8 +113,7 @@ fn change(cluster: &Cluster, recorders: &Recorders, kind: &str) -> Result<usize>
 
 /// How many connections the node's present engine hands to a relay during `work`.
 fn count_relayed(cluster: &Cluster, work: impl FnOnce() -> Result<()>) -> Result<usize> {
-    let engine: String = typed(
-        cluster,
+    let engine: String = cluster.typed(
         &format!(
             "get pods -n {NAMESPACE} -l app.kubernetes.io/component=engine --field-selector spec.nodeName={NODE} -o jsonpath={{.items[0].metadata.name}}"
         ),
@@ -132,7 +131,7 @@ fn count_relayed(cluster: &Cluster, work: impl FnOnce() -> Result<()>) -> Result
 fn interrupt(cluster: &Cluster, recorders: &Recorders, kind: &str, last: &str) -> Result<()> {
     step(cluster, kind, "a power cut", || power_cut(cluster, recorders))?;
     step(cluster, kind, "a graceful reboot", || {
-        on_node(cluster, NODE, last)?;
+        cluster.run_on(NODE, last)?;
         reboot(cluster, recorders)
     })
 }
@@ -145,8 +144,8 @@ fn step(cluster: &Cluster, kind: &str, title: &str, work: impl FnOnce() -> Resul
 
 /// The node reports this kind of device, and the pod's ext4 is on one.
 fn check_device(cluster: &Cluster, kind: &str) -> Result<()> {
-    await_fields(cluster, &format!("storagenode/{NODE}"), "{.status.volumeDevice}", kind)?;
-    let mount: String = kubectl(cluster, &["exec", MOBILE, "--", "grep", " /data ", "/proc/mounts"])?;
+    cluster.await_fields(&format!("storagenode/{NODE}"), "{.status.volumeDevice}", kind)?;
+    let mount: String = cluster.typed_words(&["exec", MOBILE, "--", "grep", " /data ", "/proc/mounts"])?;
     ensure!(
         mount.starts_with(&format!("/dev/{kind}")) && mount.contains(" ext4 "),
         "{mount}"
@@ -174,20 +173,17 @@ fn snapshot(cluster: &Cluster, name: &str) -> Result<()> {
     let snapshot: Value = json!({"apiVersion": api, "kind": "VolumeSnapshot", "metadata": {"name": name}, "spec": {
         "volumeSnapshotClassName": name, "source": {"persistentVolumeClaimName": format!("data-{MOBILE}")},
     }});
-    kubectl(
-        cluster,
-        &[
-            "exec",
-            MOBILE,
-            "--",
-            "sh",
-            "-c",
-            &format!("echo unflushed >/data/{name}"),
-        ],
-    )?;
-    apply(cluster, "snapshot", &format!("{class}\n---\n{snapshot}"))?;
+    cluster.typed_words(&[
+        "exec",
+        MOBILE,
+        "--",
+        "sh",
+        "-c",
+        &format!("echo unflushed >/data/{name}"),
+    ])?;
+    cluster.apply("snapshot", &format!("{class}\n---\n{snapshot}"))?;
     let object: String = format!("volumesnapshot/{name}");
-    await_fields(cluster, &object, "{.status.readyToUse}", "true")?;
+    cluster.await_fields(&object, "{.status.readyToUse}", "true")?;
     let listed: Value = patiently("snapshots are listed", || volumes::cairn(cluster, "snapshot list"))?;
     let mut snapshots = listed["snapshots"].as_array().into_iter().flatten().peekable();
     ensure!(
@@ -196,17 +192,17 @@ fn snapshot(cluster: &Cluster, name: &str) -> Result<()> {
     );
     let source: String =
         format!("  dataSource: {{apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: {name}}}");
-    let size: String = typing::get(cluster, &object, "{.status.restoreSize}")?;
-    apply(cluster, "restored", &claim(name, &source).replace("64Mi", &size))?;
-    await_fields(cluster, &format!("pod/{name}"), "{.status.phase}", "Running")?;
-    let found: String = typed(cluster, &format!("exec {name} -- cat /data/{name}"))?;
+    let size: String = cluster.get(&object, "{.status.restoreSize}")?;
+    cluster.apply("restored", &claim(name, &source).replace("64Mi", &size))?;
+    cluster.await_fields(&format!("pod/{name}"), "{.status.phase}", "Running")?;
+    let found: String = cluster.typed(&format!("exec {name} -- cat /data/{name}"))?;
     ensure!(found == "unflushed", "the restored file has '{found}'");
-    typing::delete(cluster, "restored")
+    cluster.delete("restored")
 }
 
 /// The keepers must outlive the cgroups of the plugin that started them.
 fn upgrade(cluster: &Cluster, tag: &str) -> Result<()> {
-    let keepers = || on_node(cluster, NODE, "grep -v '^1$' /sys/fs/cgroup/init.scope/cgroup.procs");
+    let keepers = || cluster.run_on(NODE, "grep -v '^1$' /sys/fs/cgroup/init.scope/cgroup.procs");
     let before: String = keepers()?;
     let [old, new]: [String; 2] =
         [image::NAME, &upkeep::image_with(tag)?].map(|name| name.to_owned() + ganesha::SUFFIX);
@@ -226,11 +222,11 @@ fn upgrade(cluster: &Cluster, tag: &str) -> Result<()> {
 fn reboot(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
     let console = || machine::console(&cluster.plan, cluster.plan.node(NODE)?);
     let lines: usize = console()?.lines().count();
-    let before: String = on_node(cluster, NODE, BOOT_ID)?;
+    let before: String = cluster.run_on(NODE, BOOT_ID)?;
     recorders.restarted_by(|| {
-        on_node(cluster, NODE, "systemd-run --on-active=1 systemctl reboot")?;
+        cluster.run_on(NODE, "systemd-run --on-active=1 systemctl reboot")?;
         patiently("the node has booted again", || {
-            ensure!(on_node(cluster, NODE, BOOT_ID)? != before, "it still runs");
+            ensure!(cluster.run_on(NODE, BOOT_ID)? != before, "it still runs");
             Ok(())
         })
     })?;
@@ -254,10 +250,10 @@ fn power_cut(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
 }
 
 fn bring_back(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
-    await_fields(cluster, &format!("node/{NODE}"), "{.spec.taints[*].key}", TAINT)?;
+    cluster.await_fields(&format!("node/{NODE}"), "{.spec.taints[*].key}", TAINT)?;
     faults::all_is_well(cluster)?;
     let starts: usize = recorders.starts(MOBILE);
-    typed(cluster, &format!("delete pod {MOBILE} --wait=false"))?;
+    cluster.typed(&format!("delete pod {MOBILE} --wait=false"))?;
     recorders.await_more_starts(MOBILE, starts)?;
     recorders.await_all()
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::NODE;
 use crate::cluster::Cluster;
 use crate::cluster::machine::SPARE_DISK_BYTES;
-use crate::scenarios::typing::{apply, on_node, patiently};
+use crate::scenarios::typing::patiently;
 use crate::scenarios::volumes;
 
 const MAKE: &str = "cd /dev/disk/by-id
@@ -17,7 +17,7 @@ const MAKE: &str = "cd /dev/disk/by-id
     udevadm settle";
 
 pub(super) fn create(cluster: &Cluster) -> Result<()> {
-    on_node(cluster, NODE, MAKE)?;
+    cluster.run_on(NODE, MAKE)?;
     let named = |device: &str| json!({"selector": {"nodes": [NODE], "devices": [device]}});
     let pools: [(&str, Value); 3] = [
         ("spare", json!({"claim": true, "selector": {"nodes": [NODE]}})),
@@ -26,7 +26,7 @@ pub(super) fn create(cluster: &Cluster) -> Result<()> {
     ];
     for (name, spec) in pools {
         let pool: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "StoragePool", "metadata": {"name": name}, "spec": spec});
-        apply(cluster, name, &pool.to_string())?;
+        cluster.apply(name, &pool.to_string())?;
     }
     await_disk(cluster, "spare", 0)?;
     ["md", "lvm"]
@@ -49,7 +49,7 @@ fn await_disk(cluster: &Cluster, pool: &str, bytes: u64) -> Result<()> {
 }
 
 pub(super) fn extend(cluster: &Cluster) -> Result<()> {
-    on_node(cluster, NODE, "lvextend --size 2000m storage/cairn")?;
+    cluster.run_on(NODE, "lvextend --size 2000m storage/cairn")?;
     await_disk(cluster, "lvm", 1900 << 20)
 }
 
@@ -57,7 +57,7 @@ pub(super) fn extend(cluster: &Cluster) -> Result<()> {
 pub(super) fn check_system_disk(cluster: &Cluster) -> Result<()> {
     let line: &str =
         "head -c 16M /dev/disk/by-partlabel/USR-B | tr -d '\\0' | wc -c; test -b /dev/disk/by-partlabel/USR-B";
-    let written: String = on_node(cluster, NODE, line)?;
+    let written: String = cluster.run_on(NODE, line)?;
     ensure!(written.trim() == "0", "the blank partition has {written} bytes of data");
     await_disk(cluster, "spare", 0)
 }
