@@ -229,8 +229,7 @@ fn prove_pools(cluster: &Cluster, options: &Options, report: &mut Report) -> Res
 }
 
 fn prove_manual(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()> {
-    plugin::install_built(cluster)?;
-    report.install_s = progress::during("helm install", |_| installation::install(cluster, &[]))?;
+    report.install_s = installation::set_up(cluster, &[])?;
     progress::during("getting started", |_| getting_started::prove(cluster))?;
     progress::during("backups and restores", |_| backups::prove(cluster))?;
     progress::during("uninstalled and installed again", |_| {
@@ -249,10 +248,7 @@ fn remove(cluster: &Cluster, options: &Options) -> Result<()> {
 }
 
 fn prove_salvage(cluster: &Cluster) -> Result<()> {
-    plugin::install_built(cluster)?;
-    progress::during("helm install", |_| {
-        installation::install(cluster, &["preflight.enabled=false"])
-    })?;
+    installation::set_up(cluster, &["preflight.enabled=false"])?;
     progress::during("two of three nodes destroyed, and salvaged", |_| {
         salvage::prove(cluster)
     })
@@ -265,14 +261,8 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
         progress::during("preflight", |_| plugin::preflight(cluster, image::NAME))?;
     }
     report.install_s = progress::during("helm install, until the pool is ready", |_| {
-        installation::install(
-            cluster,
-            &[
-                TRIMS,
-                "dashboard.enabled=true",
-                &format!("preflight.enabled={is_whole}"),
-            ],
-        )
+        let preflight: String = format!("preflight.enabled={is_whole}");
+        installation::install(cluster, &[TRIMS, "dashboard.enabled=true", &preflight])
     })?;
     if is_whole {
         plugin::preflight_job(cluster)?;

@@ -60,12 +60,18 @@ impl Cluster {
             Fault::Move => self.give_address(target),
             Fault::Unplug => self.set_port(target, "down"),
             Fault::Plug => self.set_port(target, "up"),
-            Fault::Kill => self.signal(target, Signal::SIGKILL),
+            Fault::Kill => self.control_process(target)?.signal(Signal::SIGKILL),
             Fault::Stop => self.stop(target),
             Fault::Start => fs::remove_file(self.off(target)).with_context(|| format!("{target} was not stopped")),
-            Fault::Freeze => self.signal(target, Signal::SIGSTOP),
-            Fault::Resume => self.signal(target, Signal::SIGCONT),
+            Fault::Freeze => self.control_process(target)?.signal(Signal::SIGSTOP),
+            Fault::Resume => self.control_process(target)?.signal(Signal::SIGCONT),
         }
+    }
+
+    /// Brings the same fault upon each target in turn.
+    pub(crate) fn inflict_on_each(&self, fault: Fault, targets: &[impl AsRef<str>]) -> Result<()> {
+        let mut targets = targets.iter();
+        targets.try_for_each(|target| self.inflict(fault, target.as_ref()))
     }
 
     /// Except on a real node, the page cache survives, so this tells of failing over, not of durability.
@@ -145,17 +151,14 @@ impl Cluster {
     }
 
     fn stop(&self, program: &str) -> Result<()> {
-        let process: Option<Process> = self.control_plane()?.child(program);
-        let process: Process = process.with_context(|| format!("the control plane runs no {program}"))?;
+        let process: Process = self.control_process(program)?;
         File::create(self.off(program))?;
         process.end()
     }
 
-    fn signal(&self, program: &str, signal: Signal) -> Result<()> {
-        let process = self.control_plane()?.child(program);
-        process
-            .with_context(|| format!("the control plane runs no {program}"))?
-            .signal(signal)
+    fn control_process(&self, program: &str) -> Result<Process> {
+        let process: Option<Process> = self.control_plane()?.child(program);
+        process.with_context(|| format!("the control plane runs no {program}"))
     }
 
     /// While this file is there, the service of this name is left alone.

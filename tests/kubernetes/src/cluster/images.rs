@@ -26,6 +26,18 @@ const SUITE: [&str; 2] = [
 /// Debian's static busybox.
 const PROGRAM: &str = "/bin/busybox";
 
+/// Writes an image of one layer.
+fn write(path: &Path, names: &[&str], entrypoint: &[&str], layer: Layer) -> Result<()> {
+    let owned = |words: &[&str]| -> Vec<String> { words.iter().map(|word| (*word).to_owned()).collect() };
+    let image = Image {
+        names: owned(names),
+        entrypoint: owned(entrypoint),
+        labels: Vec::new(),
+        layers: vec![layer],
+    };
+    image.write(path).map(drop)
+}
+
 /// The files of an image with busybox's commands.
 fn busybox() -> Result<Layer> {
     let mut layer = Layer::default();
@@ -53,22 +65,10 @@ pub(crate) fn write_suite(dir: &Path, agnhost: &Path) -> Result<[PathBuf; 2]> {
     image::add_programs(&mut gnu, &["dash", "dd"])?;
     gnu.link("bin/sh", "/usr/bin/dash");
     gnu.link("bin/dd", "/usr/bin/dd");
-    let image = Image {
-        names: vec![GNU.to_owned()],
-        entrypoint: vec!["/bin/sh".to_owned()],
-        labels: Vec::new(),
-        layers: vec![gnu],
-    };
-    image.write(&paths[1])?;
+    write(&paths[1], &[GNU], &["/bin/sh"], gnu)?;
     let mut layer = busybox()?;
     layer.program("agnhost", agnhost);
-    let image = Image {
-        names: SUITE.map(str::to_owned).into(),
-        entrypoint: vec!["/agnhost".to_owned()],
-        labels: Vec::new(),
-        layers: vec![layer],
-    };
-    image.write(&paths[0])?;
+    write(&paths[0], &SUITE, &["/agnhost"], layer)?;
     Ok(paths)
 }
 
@@ -132,14 +132,10 @@ pub(crate) fn write_postgres() -> Result<PathBuf> {
     layer.text("etc/passwd", "postgres:x:999:999::/tmp:/bin/sh\n");
     layer.dir("var/run/postgresql", 0o1777);
     layer.dir("usr/share/zoneinfo", 0o755);
-    let image: Image = Image {
-        names: vec!["docker.io/library/postgres:test".to_owned(), postgres_by_version()?],
-        entrypoint: vec!["/bin/sh".to_owned()],
-        labels: Vec::new(),
-        layers: vec![layer],
-    };
+    let names: [&str; 2] = ["docker.io/library/postgres:test", &postgres_by_version()?];
     let path: PathBuf = target_dir().join("cairn-image-postgres.tar");
-    image.write(&path).map(|_| path)
+    write(&path, &names, &["/bin/sh"], layer)?;
+    Ok(path)
 }
 
 /// Writes the images that every cluster has, and says where they are.
@@ -147,37 +143,16 @@ pub(crate) fn write_own(dir: &Path) -> Result<Vec<PathBuf>> {
     let layer = busybox()?;
     // The shell waits for whatever child there is, so orphans of a shared process namespace are buried.
     let pause = ["/bin/busybox", "sh", "-c", "while :; do sleep 1000000; done"];
-    let images = [
-        ("pause", vec![PAUSE], pause.as_slice()),
-        ("busybox", BUSYBOX.to_vec(), &["/bin/sh"]),
-    ];
-    images
-        .into_iter()
-        .map(|(file, names, entrypoint)| {
-            let image = Image {
-                names: names.into_iter().map(str::to_owned).collect(),
-                entrypoint: entrypoint.iter().map(|word| (*word).to_owned()).collect(),
-                labels: Vec::new(),
-                layers: vec![layer.clone()],
-            };
-            let path = dir.join(format!("{file}.tar"));
-            image.write(&path)?;
-            Ok(path)
-        })
-        .collect()
+    let paths: [PathBuf; 2] = ["pause.tar", "busybox.tar"].map(|file| dir.join(file));
+    write(&paths[0], &[PAUSE], &pause, layer.clone())?;
+    write(&paths[1], &BUSYBOX, &["/bin/sh"], layer)?;
+    Ok(paths.into())
 }
 
 /// Imports an archive; `ctr` runs containerd's client where its socket is.
 pub(crate) fn import(archive: &Path, ctr: impl Fn() -> Tool) -> Result<()> {
     ctr()
-        .args([
-            "--namespace",
-            "k8s.io",
-            "images",
-            "import",
-            "--local",
-            "--discard-unpacked-layers",
-        ])
+        .args("--namespace k8s.io images import --local --discard-unpacked-layers".split(' '))
         .arg(archive)
         .ok()
         .with_context(|| format!("cannot import {}", archive.display()))?;

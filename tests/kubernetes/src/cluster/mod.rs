@@ -50,6 +50,9 @@ const GO_RUNTIME: [(&str, &str); 2] = [("GOGC", "300"), ("GOMAXPROCS", "1")];
 const STARTED: &str = "started";
 /// What the control plane is called where nodes have their names.
 pub(crate) const CONTROL_PLANE: &str = "control-plane";
+/// JSONPath templates for an object's condition `Ready`.
+pub(crate) const READY_STATUS: &str = r#"{.status.conditions[?(@.type=="Ready")].status}"#;
+pub(crate) const READY_REASON: &str = r#"{.status.conditions[?(@.type=="Ready")].reason}"#;
 
 /// How many times as long everything may take in this process, once it has started a real node: its CPUs may be emulated.
 static SLOWDOWN: AtomicU32 = AtomicU32::new(1);
@@ -172,15 +175,7 @@ impl Cluster {
     fn start_control_plane(&self) -> Result<()> {
         let log = File::create(self.plan.dir.join("control-plane.log"))?;
         let mut command = Command::new("unshare");
-        command.args([
-            "--net",
-            "--mount",
-            "--ipc",
-            "--pid",
-            "--fork",
-            "--kill-child",
-            "--mount-proc",
-        ]);
+        command.args("--net --mount --ipc --pid --fork --kill-child --mount-proc".split(' '));
         // A copy: cargo may replace the program that runs, and nodes are started from it for as long as the cluster lives.
         let program = self.plan.dir.join("program");
         fs::copy("/proc/self/exe", &program).context("cannot copy this program")?;
@@ -192,9 +187,7 @@ impl Cluster {
         let mut child = command.spawn().context("cannot run unshare")?;
         let control = self.await_first(&mut child, "the control plane starts", || self.control_plane())?;
         self.write_commands(control)?;
-        self.await_first(&mut child, "the API server answers", || {
-            self.kubectl().args(["get", "--raw", "/readyz"]).ok()
-        })?;
+        self.await_first(&mut child, "the API server answers", || self.ask("get --raw /readyz"))?;
         Ok(())
     }
 
@@ -241,20 +234,26 @@ impl Cluster {
     /// Waits until all nodes are ready and pods are let in.
     fn wait_ready(&self) -> Result<()> {
         for node in &self.plan.nodes {
-            self.wait_node(node, "True", START_LIMIT)?;
+            let name: String = node.name();
+            let line: String = format!("get node {name} -o jsonpath={READY_STATUS}");
+            self.await_answer(&format!("{name} is ready"), START_LIMIT, &line, "True")?;
         }
         wait::until("pods are let in", START_LIMIT, || {
-            self.kubectl().args(["get", "serviceaccount", "default"]).ok()
+            self.ask("get serviceaccount default")
         })?;
         Ok(())
     }
 
-    fn wait_node(&self, node: &Node, ready: &str, limit: Duration) -> Result<()> {
-        let name = node.name();
-        calmly(&format!("{name} is ready"), limit, || {
-            let path = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}"#;
-            let status = self.kubectl().args(["get", "node", &name, "-o", path]).ok()?.stdout;
-            ensure!(status == ready, "its condition Ready is {status:?}");
+    /// Runs `kubectl` once with the words of `line`, and returns what it prints.
+    pub(crate) fn ask(&self, line: &str) -> Result<String> {
+        Ok(self.kubectl().args(line.split(' ')).ok()?.stdout.trim().to_owned())
+    }
+
+    /// Repeats [`Self::ask`] until it prints `expected`.
+    pub(crate) fn await_answer(&self, what: &str, limit: Duration, line: &str, expected: &str) -> Result<()> {
+        calmly(what, limit, || {
+            let found: String = self.ask(line)?;
+            ensure!(found == expected, "`kubectl {line}` prints {found:?}");
             Ok(())
         })
     }
@@ -361,8 +360,6 @@ impl Cluster {
 
     /// Writes `kubectl` and `helm` for this cluster: the API server is in a network of its own, so they are run there.
     fn write_commands(&self, control: Process) -> Result<()> {
-        let dir = self.commands();
-        fs::create_dir_all(&dir)?;
         for name in ["kubectl", "helm"] {
             let home = self.plan.dir.join("home");
             let text = format!(
@@ -375,17 +372,29 @@ impl Cluster {
                 self.plan.programs.join(name).display(),
                 home = home.display(),
             );
-            let path = dir.join(name);
-            fs::write(&path, text)?;
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
+            self.write_script(name, &text)?;
         }
         Ok(())
+    }
+
+    /// Writes an executable file, at a path below [`Self::commands`].
+    pub(crate) fn write_script(&self, name: &str, text: &str) -> Result<()> {
+        let path: PathBuf = self.commands().join(name);
+        fs::create_dir_all(path.parent().context("a file in no folder")?)?;
+        fs::write(&path, text)?;
+        Ok(fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?)
     }
 
     pub(crate) fn node_process(&self, node: &Node) -> Result<Process> {
         let name = node.name();
         Process::with_args(&inside(&self.plan.dir, &name)).with_context(|| format!("{name} is off"))
     }
+}
+
+/// The paths in a directory. One that has vanished or cannot be read has none.
+pub(crate) fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let readable = fs::read_dir(dir).into_iter().flatten().flatten();
+    readable.map(|entry| entry.path())
 }
 
 /// The full path of an archive.

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use super::{Cluster, folder};
+use super::{Cluster, entries, folder};
 
 /// One line of a pod.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ impl PodLogs {
             let Some(pod) = name.filter(|name| pods.contains(name)) else {
                 continue;
             };
-            for path in entries(&dir).iter().flat_map(|container| entries(container)) {
+            for path in entries(&dir).flat_map(|container| entries(&container)) {
                 if path.extension().is_some_and(|extension| extension == "log")
                     && let Ok(file) = File::open(path)
                     && let Ok(metadata) = file.metadata()
@@ -100,16 +100,6 @@ impl PodLogs {
             }
         }
     }
-}
-
-/// None if the kubelet has just removed the directory.
-fn entries(dir: &Path) -> Vec<PathBuf> {
-    fs::read_dir(dir)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
-        .collect()
 }
 
 /// The container runtime writes `TIME STREAM TAG TEXT`.

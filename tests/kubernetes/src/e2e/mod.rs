@@ -19,9 +19,8 @@ use cairn_support::{progress, target_dir};
 use cairn_tests::Tool;
 use clap::Args;
 
-use crate::cluster::{Cluster, Wishes};
-use crate::cluster::{folder, images};
-use crate::scenarios::{image_of, installation, shared_filesystem};
+use crate::cluster::{Cluster, Wishes, images};
+use crate::scenarios::{end, image_of, installation, shared_filesystem};
 use results::Results;
 use specs::Outcome;
 
@@ -141,14 +140,7 @@ pub(super) fn run(dir: &Path, options: &Options) -> Result<()> {
         each(&alone, 1, &run)
     })?;
     let (_, results) = work.ended.into_inner().unwrap_or_else(PoisonError::into_inner);
-    if options.keep {
-        println!(
-            "the cluster stays; kubectl for it is in {}",
-            cluster.commands().display()
-        );
-    } else {
-        progress::during("the cluster removed", |_| folder::remove(dir))?;
-    }
+    end(&cluster, dir, options.keep, false)?;
     judge(&results, &names)
 }
 

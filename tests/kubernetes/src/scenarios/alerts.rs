@@ -92,7 +92,7 @@ fn secret(cluster: &Cluster, selector: &Value) -> Result<String> {
 }
 
 /// A Prometheus with the chart's monitors and rules.
-pub(super) fn start(cluster: &Cluster, program: &std::path::Path) -> Result<Prometheus> {
+fn start(cluster: &Cluster, program: &std::path::Path) -> Result<Prometheus> {
     let kinds = ["PodMonitor", "PrometheusRule", "ServiceMonitor"]
         .map(|kind| format!("--api-versions=monitoring.coreos.com/v1/{kind}"));
     let template = cluster.helm().args(["template", "cairn", "-n", NAMESPACE]);
@@ -110,25 +110,30 @@ pub(super) fn start(cluster: &Cluster, program: &std::path::Path) -> Result<Prom
     Prometheus::of_jobs(program, &cluster.commands().join("prometheus"), &rules, &jobs, true)
 }
 
-/// Waits until an alert fires, in a Prometheus that is started for the pods as they are now.
-pub(crate) fn await_firing(cluster: &Cluster, id: &str) -> Result<()> {
+/// Runs `work` in the cluster's network, with a Prometheus that is started for the pods as they are now.
+pub(super) fn with_prometheus(cluster: &Cluster, work: impl FnOnce(&Prometheus) -> Result<()> + Send) -> Result<()> {
     let program = apt::of_prometheus("prometheus")?;
-    cluster.within(|| {
-        let prometheus: Prometheus = patiently("Prometheus scrapes all pods", || start(cluster, &program))?;
-        patiently(&format!("the alert {id} fires"), || {
-            let firing: BTreeSet<String> = prometheus.alerts("firing", "3s")?;
-            ensure!(firing.contains(id), "{firing:?} do");
-            Ok(())
-        })
+    cluster.within(|| work(&patiently("Prometheus scrapes all pods", || start(cluster, &program))?))
+}
+
+/// Repeats `fault` until the alert fires.
+fn provoke(prometheus: &Prometheus, id: &str, fault: impl Fn() -> Result<()>) -> Result<()> {
+    patiently(&format!("the alert {id} fires"), || {
+        fault()?;
+        let firing: BTreeSet<String> = prometheus.alerts("firing", "3s")?;
+        ensure!(firing.contains(id), "{firing:?} do");
+        Ok(())
     })
+}
+
+pub(crate) fn await_firing(cluster: &Cluster, id: &str) -> Result<()> {
+    with_prometheus(cluster, |prometheus| provoke(prometheus, id, || Ok(())))
 }
 
 /// While the recorders run. The alerts take minutes to fire, in which `meanwhile` runs. It must not replace the pods of the operator
 /// or of the backup worker.
 pub(crate) fn prove(cluster: &Cluster, meanwhile: impl FnOnce() -> Result<()> + Send) -> Result<()> {
-    let program = apt::of_prometheus("prometheus")?;
-    cluster.within(|| {
-        let prometheus: Prometheus = patiently("Prometheus scrapes all pods", || start(cluster, &program))?;
+    with_prometheus(cluster, |prometheus| {
         let fire = |expected: &[&str]| {
             patiently(&format!("these alerts fire: {expected:?}"), || {
                 // Those on engines have a test of their own.
@@ -137,11 +142,6 @@ pub(crate) fn prove(cluster: &Cluster, meanwhile: impl FnOnce() -> Result<()> + 
                 ensure!(firing.iter().eq(expected), "{firing:?} do");
                 Ok(())
             })
-        };
-        let workers = |count: u8| {
-            cluster.typed(&format!(
-                "scale -n {NAMESPACE} deployment/cairn-backup --replicas={count}"
-            ))
         };
         fire(&[])?;
         cluster.typed("label pvc/data-recorder-1 watched=yes")?;
@@ -165,26 +165,19 @@ pub(crate) fn prove(cluster: &Cluster, meanwhile: impl FnOnce() -> Result<()> + 
         cluster.delete("faults")?;
         fire(&[])?;
         cluster.typed("delete volumesnapshots -l cairn.storage/schedule")?;
-        workers(0)?;
+        cluster.scale("backup", 0)?;
         fire(&["BackupWorkerDown"])?;
-        workers(1).map(drop)
+        cluster.scale("backup", 1)
     })
 }
 
 /// The alert is silent, and fires once its fault is made.
 pub(super) fn fires_for(cluster: &Cluster, id: &str, fault: impl Fn() -> Result<()> + Sync) -> Result<()> {
-    let program = apt::of_prometheus("prometheus")?;
-    cluster.within(|| {
-        let prometheus: Prometheus = patiently("Prometheus scrapes all pods", || start(cluster, &program))?;
+    with_prometheus(cluster, |prometheus| {
         ensure!(
             !prometheus.alerts("firing", "3s")?.contains(id),
             "{id} fires without its fault"
         );
-        patiently(&format!("the alert {id} fires"), || {
-            fault()?;
-            let firing: BTreeSet<String> = prometheus.alerts("firing", "3s")?;
-            ensure!(firing.contains(id), "{firing:?} do");
-            Ok(())
-        })
+        provoke(prometheus, id, &fault)
     })
 }

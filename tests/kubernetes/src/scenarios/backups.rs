@@ -3,18 +3,17 @@
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use cairn_tests::s3;
 use serde_json::{Map, Value, json};
 
-use super::claims::claim;
 use super::installation::NAMESPACE;
+use super::manifests::{claims, pod, restored};
 use super::typing::patiently;
 use super::{restores, volumes};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, READY_REASON};
 
 const TARGETS: &str = "secret/cairn-backup-targets";
-const READY: &str = r#"{.status.conditions[?(@.type=="Ready")].reason}"#;
 
 const SCHEDULE: &str = "apiVersion: cairn.storage/v1alpha1
 kind: BackupSchedule
@@ -39,7 +38,7 @@ const CLAIMS: [&str; 2] = ["tables", "log"];
 
 pub(super) fn shell(cluster: &Cluster, pod: &str, script: &str) -> Result<String> {
     cluster.await_fields(&format!("pod/{pod}"), "{.status.phase}", "Running")?;
-    cluster.typed_words(&["exec", pod, "--", "sh", "-c", script])
+    cluster.exec(pod, script)
 }
 
 pub(super) fn holds(cluster: &Cluster, pod: &str, word: &str) -> Result<()> {
@@ -74,10 +73,23 @@ pub(super) fn serve(cluster: &Cluster) -> Result<String> {
     ))
 }
 
+/// The backup worker has a series that matches `name` and is not 0. It is read from the pod of [`serve`].
+pub(super) fn has_metric(cluster: &Cluster, name: &str) -> Result<()> {
+    let address: String = cluster.get_component("backup", "{.items[0].status.podIP}")?;
+    let script: String = format!("wget -qO- http://{address}:7413/metrics | grep '{name}.*[}}] [1-9]'");
+    shell(cluster, "s3", &script).map(drop)
+}
+
+/// In base64.
+pub(super) fn recovery_key(cluster: &Cluster) -> Result<String> {
+    let line: String = format!("get secret cairn-backup -n {NAMESPACE} -o jsonpath={{.data.recoveryKey}}");
+    cluster.typed(&line)
+}
+
 /// Without a recovery key.
 pub(super) fn add_target(cluster: &Cluster, name: &str, url: &str) -> Result<()> {
     apply_target(cluster, name, url)?;
-    cluster.await_fields(&format!("backuptarget/{name}"), READY, "Open")
+    cluster.await_fields(&format!("backuptarget/{name}"), READY_REASON, "Open")
 }
 
 fn apply_target(cluster: &Cluster, name: &str, url: &str) -> Result<()> {
@@ -109,7 +121,7 @@ fn await_nothing(cluster: &Cluster) -> Result<()> {
 }
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
-    cluster.apply("database", &CLAIMS.map(|name| claim(name, "")).join("---\n"))?;
+    cluster.apply("database", &claims(CLAIMS))?;
     let url: String = serve(cluster)?;
     for name in CLAIMS {
         shell(cluster, name, &format!("echo {name} > /data/word && sync"))?;
@@ -120,7 +132,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     cluster.typed(&format!(
         "annotate pods -n {NAMESPACE} -l app.kubernetes.io/component=csi-controller targets=new"
     ))?;
-    cluster.await_fields("backupschedule/yearly", READY, "Scheduled")?;
+    cluster.await_fields("backupschedule/yearly", READY_REASON, "Scheduled")?;
     let verified: String = cluster.get("backups.cairn.storage", "{.items[*].spec.verified}")?;
     ensure!(
         verified.split_whitespace().count() == CLAIMS.len(),
@@ -130,23 +142,11 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     shell(cluster, "tables", "echo later > /data/word && sync")?;
     cluster.apply("offsite", SNAPSHOT)?;
     cluster.await_fields("volumesnapshot/offsite", "{.status.readyToUse}", "true")?;
-    let pod: String = cluster.typed(&format!(
-        "get pods -n {NAMESPACE} -l app.kubernetes.io/component=backup -o jsonpath={{.items[0].status.podIP}}"
-    ))?;
-    shell(
-        cluster,
-        "s3",
-        &format!("wget -qO- http://{pod}:7413/metrics | grep 'last_verified.*[}}] [1-9]'"),
-    )?;
+    has_metric(cluster, "last_verified")?;
     restores::import(cluster, "s3", &cluster.get("pvc/log", "{.spec.volumeName}")?)?;
     cluster.delete("schedule")?;
     cluster.delete("database")?;
-    let copies: [String; 2] = ["offsite", "rescue"].map(|name| {
-        claim(
-            name,
-            &format!("  dataSource: {{apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: {name}}}"),
-        )
-    });
+    let copies: [String; 2] = ["offsite", "rescue"].map(|name| restored(name, name));
     cluster.apply("copies", &copies.join("---\n"))?;
     holds(cluster, "offsite", "later")?;
     holds(cluster, "rescue", "log")?;
@@ -188,7 +188,7 @@ fn outlive_the_recovery_key(cluster: &Cluster, url: &str) -> Result<()> {
         Ok(())
     })?;
     apply_target(cluster, "again", url)?;
-    cluster.await_fields("backuptarget/again", READY, "RecoveryKeyLost")?;
+    cluster.await_fields("backuptarget/again", READY_REASON, "RecoveryKeyLost")?;
     cluster.await_fields("backuptarget/again", "{.status.backups}", "2")
 }
 
@@ -197,16 +197,14 @@ fn point_at_an_empty_place(cluster: &Cluster, url: &str) -> Result<()> {
     let (target, empty): (&str, String) = ("backuptarget/again", format!("{url}/empty"));
     let patch: Value = json!({"spec": {"url": empty}});
     cluster.typed(&format!("patch {target} --type=merge --patch {patch}"))?;
-    cluster.await_fields(target, READY, "Unusable")?;
+    cluster.await_fields(target, READY_REASON, "Unusable")?;
     cluster.typed(&format!("annotate {target} cairn.storage/new-repository={empty}"))?;
-    cluster.await_fields(target, READY, "Open")
+    cluster.await_fields(target, READY_REASON, "Open")
 }
 
 /// All that is left is the bucket and the recovery key.
 fn come_back(cluster: &Cluster, url: &str) -> Result<()> {
-    let key: String = cluster.typed(&format!(
-        "get secret cairn-backup -n {NAMESPACE} -o jsonpath={{.data.recoveryKey}}"
-    ))?;
+    let key: String = recovery_key(cluster)?;
     for entry in delete_target(cluster)? {
         let patch: Value = json!({"data": {entry: null}});
         cluster.typed(&format!("patch {TARGETS} -n {NAMESPACE} --patch {patch}"))?;
@@ -214,7 +212,7 @@ fn come_back(cluster: &Cluster, url: &str) -> Result<()> {
     restores::all_claims(cluster, &target("vault", url).to_string(), &key)?;
     cluster.await_fields("backuptarget/vault", "{.status.backups}", "2")?;
     for name in CLAIMS {
-        cluster.apply("pod", claim(name, "").split_once("---\n").context("no pod")?.1)?;
+        cluster.apply("pod", &pod(name))?;
     }
     CLAIMS.iter().try_for_each(|name| holds(cluster, name, name))
 }

@@ -1,9 +1,9 @@
 //! What the scenario of hooks has left is branched and restored into another namespace, as far as that is granted.
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::claims::claim;
+use super::manifests::pod;
 use super::typing::patiently;
 use crate::cluster::Cluster;
 
@@ -53,10 +53,7 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         ("saved", "quiet"),
     ];
     for (name, _) in expected {
-        std::fs::write(
-            cluster.commands().join("pod.yaml"),
-            claim(name, "").split_once("---\n").context("no pod")?.1,
-        )?;
+        std::fs::write(cluster.commands().join("pod.yaml"), pod(name))?;
         cluster.run("kubectl apply -n staging -f pod.yaml")?;
     }
     for (name, word) in expected {

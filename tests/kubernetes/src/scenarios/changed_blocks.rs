@@ -6,15 +6,11 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::manifests::snapshot;
 use super::volumes;
 use crate::cluster::Cluster;
 
-const TOOL: &str = "apiVersion: snapshot.storage.k8s.io/v1
-kind: VolumeSnapshot
-metadata: {name: tuesday}
-spec: {volumeSnapshotClassName: cairn, source: {persistentVolumeClaimName: original}}
----
-apiVersion: v1
+const TOOL: &str = "apiVersion: v1
 kind: ServiceAccount
 metadata: {name: tool}
 ---
@@ -57,11 +53,10 @@ fn blocks(ranges: &Value, fields: [&str; 2]) -> Vec<u64> {
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     let client: PathBuf = cluster.commands().join("changed-blocks");
     fs::copy(cluster.plan.programs.join("changed-blocks"), &client)?;
-    cluster.apply("tool", &TOOL.replace("CLIENT", &client.to_string_lossy()))?;
+    let tool: String = TOOL.replace("CLIENT", &client.to_string_lossy());
+    cluster.apply("tool", &[snapshot("tuesday", "original"), tool].join("---\n"))?;
     cluster.await_fields("volumesnapshot/tuesday", "{.status.readyToUse}", "true")?;
-    let told: Value = serde_json::from_str(
-        &cluster.typed_words(&["exec", "tool", "--", "/client", "default", "monday", "tuesday"])?,
-    )?;
+    let told: Value = serde_json::from_str(&cluster.typed("exec tool -- /client default monday tuesday")?)?;
     let records = told.as_array().context("the client printed no list")?.iter();
     let found: Vec<u64> = records
         .flat_map(|record| blocks(&record["block_metadata"], ["byte_offset", "size_bytes"]))

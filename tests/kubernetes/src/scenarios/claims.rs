@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
+use super::manifests::{claim, only_claim};
 use super::report::Report;
 use crate::cluster::Cluster;
 
@@ -45,45 +46,7 @@ pub(crate) fn measure_many(cluster: &Cluster, report: &mut Report) -> Result<()>
     let wait = ["wait", "--for=jsonpath={.status.phase}=Bound", "--timeout=600s", "-f"];
     cluster.kubectl().args(wait).arg(&manifest).timeout(TIMEOUT).ok()?;
     report.many_s = start.elapsed().as_secs_f64();
-    cluster
-        .kubectl()
-        .args(["delete", "--wait=false", "-f"])
-        .arg(&manifest)
-        .ok()?;
+    let end = ["delete", "--wait=false", "-f"];
+    cluster.kubectl().args(end).arg(&manifest).ok()?;
     Ok(())
-}
-
-/// A claim and a pod that has it; `source` is what the claim begins with, nothing if empty.
-pub(crate) fn claim(name: &str, source: &str) -> String {
-    let pod = format!(
-        "---
-apiVersion: v1
-kind: Pod
-metadata: {{name: {name}}}
-spec:
-  terminationGracePeriodSeconds: 1
-  containers:
-    - name: writer
-      image: busybox:stable
-      command: [sh, -c, 'date > /data/now && sync && sleep 1000000']
-      volumeMounts: [{{name: data, mountPath: /data}}]
-  volumes:
-    - {{name: data, persistentVolumeClaim: {{claimName: {name}}}}}
-"
-    );
-    only_claim(name, source) + &pod
-}
-
-pub(super) fn only_claim(name: &str, source: &str) -> String {
-    format!(
-        "apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {{name: {name}}}
-spec:
-  storageClassName: cairn
-  accessModes: [ReadWriteOnce]
-  resources: {{requests: {{storage: 64Mi}}}}
-{source}
-"
-    )
 }

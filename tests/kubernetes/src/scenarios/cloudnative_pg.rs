@@ -10,17 +10,14 @@ use cairn_support::{go, progress};
 use cairn_tests::manual::example::{self, Example};
 use serde_json::{Value, json};
 
+use super::installation;
 use super::typing::patiently;
-use super::{installation, plugin};
 use crate::cluster::{Cluster, images};
 
 const INSTANCES: [&str; 2] = ["pg-1", "pg-2"];
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
-    plugin::install_built(cluster)?;
-    progress::during("helm install", |_| {
-        installation::install(cluster, &["preflight.enabled=false", "branches.enabled=true"])
-    })?;
+    installation::set_up(cluster, &["preflight.enabled=false", "branches.enabled=true"])?;
     progress::during("CloudNativePG", |_| install(cluster))?;
     progress::during("a primary and a replica", |_| {
         cluster.typed("create namespace shop")?;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::manifests::snapshot;
 use super::mistakes::await_gone;
 use super::recorders::Recorders;
 use super::typing::calmly;
@@ -19,23 +20,16 @@ pub(crate) fn read(cluster: &Cluster, recorders: &Recorders, pod: &str, draw: us
     let by_snapshot = draw % 2 == 1;
     let source = if by_snapshot {
         cluster.apply(&format!("{name}-snapshot"), &snapshot(&name, &claim))?;
-        let ready = format!("volumesnapshot/{name}");
-        let ready = [
-            "wait",
-            &ready,
-            "--for=jsonpath={.status.readyToUse}=true",
-            "--timeout=100s",
-        ];
-        cluster.typed_words(&ready)?;
+        let ready: &str = "--for=jsonpath={.status.readyToUse}=true";
+        cluster.typed(&format!("wait volumesnapshot/{name} {ready} --timeout=100s"))?;
         format!("{{apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: {name}}}")
     } else {
         format!("{{kind: PersistentVolumeClaim, name: {claim}}}")
     };
-    let size = "jsonpath={.spec.resources.requests.storage}";
-    let size = cluster.typed_words(&["get", "pvc", &claim, "-o", size])?;
+    let size = cluster.get(&format!("pvc/{claim}"), "{.spec.resources.requests.storage}")?;
     let copy = copy(&name, &source, &size);
     cluster.apply(&name, &copy)?;
-    calmly(&format!("{name} has the records of {pod}"), TIMEOUT, || {
+    let holds: u64 = calmly(&format!("{name} has the records of {pod}"), TIMEOUT, || {
         // Nobody makes this pod again when its node is drained, or when a shutdown has ended it.
         let ended: String = format!("--field-selector=metadata.name={name},status.phase=Failed");
         cluster.typed_words(&["delete", "pods", &ended, "--wait=false"])?;
@@ -45,30 +39,17 @@ pub(crate) fn read(cluster: &Cluster, recorders: &Recorders, pod: &str, draw: us
         let line = line.with_context(|| format!("it says {said:?}"))?;
         let holds = line.split(' ').nth(1).and_then(|number| number.parse::<u64>().ok());
         holds.context("no number")
-    })
-    .and_then(|holds| {
-        ensure!(
-            holds >= told,
-            "{name} has {holds} records, and {pod} had told of {told}"
-        );
-        Ok(())
     })?;
+    ensure!(
+        holds >= told,
+        "{name} has {holds} records, and {pod} had told of {told}"
+    );
     let volume = cluster.typed_words(&["get", "pvc", &name, "-o", "jsonpath={.spec.volumeName}"])?;
     cluster.delete(&name)?;
     if by_snapshot {
         cluster.delete(&format!("{name}-snapshot"))?;
     }
     await_gone(cluster, &volume)
-}
-
-fn snapshot(name: &str, claim: &str) -> String {
-    format!(
-        "apiVersion: snapshot.storage.k8s.io/v1
-kind: VolumeSnapshot
-metadata: {{name: {name}}}
-spec: {{volumeSnapshotClassName: cairn, source: {{persistentVolumeClaimName: {claim}}}}}
-"
-    )
 }
 
 fn copy(name: &str, source: &str, size: &str) -> String {

@@ -5,12 +5,10 @@ use anyhow::{Result, ensure};
 use cairn_support::progress::during;
 use serde_json::json;
 
-use super::claims::claim;
-use super::installation;
+use super::manifests::claim;
 use super::recorders::Recorders;
 use super::report::Report;
-use super::typing::patiently;
-use super::{getting_started, plugin, snapshots, upkeep, volumes};
+use super::{faults, getting_started, installation, plugin, snapshots, upkeep};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -140,9 +138,7 @@ fn upgrade(cluster: &Cluster) -> Result<()> {
 /// The first node returns alone. Each finds its pool's filesystem only after its engine has started.
 fn power_cycle(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
     let nodes: Vec<String> = cluster.nodes();
-    nodes
-        .iter()
-        .try_for_each(|node| cluster.inflict(Fault::PowerOff, node))?;
+    cluster.inflict_on_each(Fault::PowerOff, &nodes)?;
     for node in &nodes {
         cluster.inflict(Fault::PowerOn, node)?;
         let shown: String = format!("kubectl get storagenode {node} -o jsonpath='{{.status.disks[*].state}}'");
@@ -154,10 +150,6 @@ fn power_cycle(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
         );
         cluster.run_on(node, MOUNT)?;
     }
-    patiently("all volumes are healthy", || {
-        let ill: Vec<String> = volumes::ill(cluster)?;
-        ensure!(ill.is_empty(), "{ill:?}");
-        Ok(())
-    })?;
+    faults::all_is_well(cluster)?;
     recorders.await_all()
 }

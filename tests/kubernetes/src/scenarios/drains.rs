@@ -9,10 +9,9 @@ use super::node_pool::NodePool;
 use super::recorders::Recorders;
 use super::typing::patiently;
 use super::{alerts, faults, nodes, shutdown};
-use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
+use crate::cluster::{Cluster, READY_STATUS};
 
-const READY: &str = r#"{.status.conditions[?(@.type=="Ready")].status}"#;
 const MAY_LEAVE: &str = r#"{.status.conditions[?(@.type=="MayLeave")].status}"#;
 
 pub(crate) fn prove(pool: &mut NodePool<'_>, recorders: &Recorders) -> Result<()> {
@@ -32,18 +31,15 @@ pub(crate) fn prove(pool: &mut NodePool<'_>, recorders: &Recorders) -> Result<()
     })?;
     progress::during("three nodes cordoned, and the last one drained", |_| {
         drain_last(pool, &old)?;
-        recorders.await_all()?;
-        faults::all_is_well(pool.cluster)
+        faults::settle(pool.cluster, recorders)
     })?;
     progress::during("a node shut down gracefully, and started again", |_| {
         shutdown::reboot_gracefully(pool.cluster, mortal)?;
-        recorders.await_all()?;
-        faults::all_is_well(pool.cluster)
+        faults::settle(pool.cluster, recorders)
     })?;
     progress::during("a dead node drained", |_| {
         drain_dead(pool, mortal)?;
-        recorders.await_all()?;
-        faults::all_is_well(pool.cluster)
+        faults::settle(pool.cluster, recorders)
     })
 }
 
@@ -52,7 +48,7 @@ fn refuse_guard(pool: &NodePool<'_>, node: &str) -> Result<()> {
     // The new node needs its pods first.
     let newest: &String = pool.nodes.last().context("there is no node")?;
     pool.cluster
-        .await_fields(&format!("storagenode/{newest}"), READY, "True")?;
+        .await_fields(&format!("storagenode/{newest}"), READY_STATUS, "True")?;
     own("create quota no-pods --hard=pods=0")?;
     own("wait quota/no-pods --for=jsonpath={.status.hard.pods}=0")?;
     own(&format!("delete pod cairn-guard-{node}"))?;
@@ -108,17 +104,10 @@ fn drain_last(pool: &NodePool<'_>, old: &[String]) -> Result<()> {
 /// As Cluster API does before it replaces a machine that has failed. The guard is not ready by then.
 fn drain_dead(pool: &mut NodePool<'_>, node: &str) -> Result<()> {
     let cluster: &Cluster = pool.cluster;
-    let guard = |path: &str, expected: &str| {
-        patiently(&format!("the guard's {path} is {expected}"), || {
-            let line: String = format!("get -n {NAMESPACE} pod/cairn-guard-{node} -o jsonpath={path}");
-            let found: String = cluster.typed(&line)?;
-            ensure!(found == expected, "it is {found}");
-            Ok(())
-        })
-    };
-    guard(READY, "True")?;
+    let line: String = format!("get -n {NAMESPACE} pod/cairn-guard-{node} -o jsonpath={READY_STATUS}");
+    cluster.await_output("the guard is ready", &line, "True")?;
     cluster.inflict(Fault::PowerOff, node)?;
-    guard(READY, "False")?;
+    cluster.await_output("the guard is not ready", &line, "False")?;
     patiently("the dead node is drained", || {
         nodes::drain(cluster, node, "20s")
             .arg("--skip-wait-for-delete-timeout=1")

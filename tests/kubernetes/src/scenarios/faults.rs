@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cairn_tests::Tool;
 
 use super::installation::NAMESPACE;
 use super::recorders::{Recorders, uptime_ms};
 use super::typing::calmly;
 use super::volumes;
-use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
+use crate::cluster::{Cluster, READY_STATUS};
 
 /// What is killed under load, one after the other.
 pub(crate) const ALL: [&str; 5] = ["operator", "CSI controller", "engine", "API server", DRIVER];
@@ -30,8 +29,7 @@ pub(crate) fn kill(cluster: &Cluster, recorders: &Recorders, what: &str) -> Resu
             kill_on(cluster, &node, "cairn-engine")?;
         }
     }
-    recorders.await_all()?;
-    all_is_well(cluster)
+    settle(cluster, recorders)
 }
 
 /// `kubectl delete` waits until the pod is gone, which takes what outlives it out of its control group.
@@ -61,25 +59,17 @@ pub(crate) fn kill_on(cluster: &Cluster, node: &str, program: &str) -> Result<()
 
 /// The same with any signal.
 pub(super) fn signal_on(cluster: &Cluster, node: &str, program: &str, signal: &str) -> Result<()> {
-    let found: String = run_on(cluster, node, &format!("pgrep -f '^[^ ]*{program}'"))?;
+    let found: String = cluster.run_on(node, &format!("pgrep -f '^[^ ]*{program}'"))?;
     let ids: Vec<&str> = found.split_whitespace().collect();
-    run_on(cluster, node, &format!("kill -{signal} {}", ids.join(" "))).map(drop)
-}
-
-/// Runs a script in a node's namespaces, and returns what it prints.
-pub(super) fn run_on(cluster: &Cluster, node: &str, script: &str) -> Result<String> {
-    let words: Vec<String> = cluster.on_node(node)?;
-    let shell: Tool = Tool::new(&words[0]).args(&words[1..]).args(["sh", "-c", script]);
-    Ok(shell.ok()?.stdout)
+    cluster
+        .run_on(node, &format!("kill -{signal} {}", ids.join(" ")))
+        .map(drop)
 }
 
 pub(crate) fn node_of(cluster: &Cluster, pod: &str) -> Result<String> {
-    let ran = cluster
-        .kubectl()
-        .args(["get", "pod", pod, "-o", "jsonpath={.spec.nodeName}"])
-        .ok()?;
-    ensure!(!ran.stdout.is_empty(), "{pod} is on no node");
-    Ok(ran.stdout)
+    let node: String = cluster.ask(&format!("get pod {pod} -o jsonpath={{.spec.nodeName}}"))?;
+    ensure!(!node.is_empty(), "{pod} is on no node");
+    Ok(node)
 }
 
 /// Switches the node of a recorder off, and returns the seconds until that recorder has written elsewhere. Then the node comes back.
@@ -92,19 +82,20 @@ pub(crate) fn power_off(cluster: &Cluster, recorders: &Recorders) -> Result<f64>
     recorders.await_all()?;
     cluster.inflict(Fault::PowerOn, &node)?;
     takes_pods(cluster, &node)?;
-    recorders.await_all()?;
-    all_is_well(cluster)?;
+    settle(cluster, recorders)?;
     Ok(took)
 }
 
 /// Waits until a node is ready, and nothing keeps pods away from it.
 pub(crate) fn takes_pods(cluster: &Cluster, node: &str) -> Result<()> {
-    calmly(&format!("{node} takes pods again"), TIMEOUT, || {
-        let path = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}{.spec.taints}"#;
-        let state = cluster.kubectl().args(["get", "node", node, "-o", path]).ok()?.stdout;
-        ensure!(state == "True", "it is {state}");
-        Ok(())
-    })
+    let line: String = format!("get node {node} -o jsonpath={READY_STATUS}{{.spec.taints}}");
+    cluster.await_answer(&format!("{node} takes pods again"), TIMEOUT, &line, "True")
+}
+
+/// Waits until all recorders write, and every volume has all its replicas.
+pub(crate) fn settle(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
+    recorders.await_all()?;
+    all_is_well(cluster)
 }
 
 /// Waits until every volume has all its replicas.

@@ -5,8 +5,8 @@
 use anyhow::Result;
 
 use super::backups::{holds, shell};
-use super::claims::claim;
 use super::installation::NAMESPACE;
+use super::manifests::claims;
 use super::typing::patiently;
 use crate::cluster::Cluster;
 
@@ -27,7 +27,7 @@ const HOOKS: [&str; 3] = [
 ];
 
 pub(super) fn prove(cluster: &Cluster) -> Result<()> {
-    cluster.apply("database", &["tables", "log"].map(|name| claim(name, "")).join("---\n"))?;
+    cluster.apply("database", &claims(["tables", "log"]))?;
     shell(cluster, "log", "echo log >/data/word")?;
     shell(cluster, "tables", "echo new >/data/word; touch /tmp/fail")?;
     cluster.typed("label pvc tables app=db")?;

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use cairn_support::root;
+use cairn_support::{progress, root};
 use cairn_tests::manual::{GETTING_STARTED, UNINSTALL, UPGRADE};
 
+use super::plugin;
 use super::typing::{calmly, patiently};
-use crate::cluster::{Cluster, DISK_MODEL};
+use crate::cluster::{Cluster, DISK_MODEL, READY_STATUS};
 
 pub(crate) const NAMESPACE: &str = "cairn-system";
 /// Where the manual takes the chart from.
@@ -24,19 +25,20 @@ pub(crate) fn install(cluster: &Cluster, values: &[&str]) -> Result<f64> {
     install_chart(cluster, &chart(), values)
 }
 
+/// Puts `kubectl cairn` in the path, and runs [`install`] as a step of its own.
+pub(crate) fn set_up(cluster: &Cluster, values: &[&str]) -> Result<f64> {
+    plugin::install_built(cluster)?;
+    progress::during("helm install", |_| install(cluster, values))
+}
+
 pub(crate) fn chart() -> PathBuf {
     root().join("charts/cairn")
 }
 
 /// The same with a chart of another release.
 pub(crate) fn install_chart(cluster: &Cluster, chart: &Path, values: &[&str]) -> Result<f64> {
-    install_with(
-        cluster,
-        chart,
-        &spare_disks(),
-        &set(values),
-        cluster.running_nodes().len(),
-    )
+    let nodes: usize = cluster.running_nodes().len();
+    install_with(cluster, chart, &spare_disks(), &set(values), nodes)
 }
 
 /// Installs on two storage nodes and a third with only a directory for witnesses. The chart's class has two replicas.
@@ -56,7 +58,7 @@ pub(crate) fn install_with_witness(cluster: &Cluster, values: &[&str]) -> Result
 
 /// The replica count of the chart's class, which the classes of tests have too.
 pub(crate) fn replica_count(cluster: &Cluster) -> Result<String> {
-    cluster.typed_words(&["get", "storageclass", "cairn", "-o", "jsonpath={.parameters.replicas}"])
+    cluster.get("storageclass/cairn", "{.parameters.replicas}")
 }
 
 /// Without a selector, the pool would claim the loop devices of other programs on this machine.
@@ -67,25 +69,15 @@ fn spare_disks() -> String {
 /// Installs with the manual's own pool, in a directory, and perhaps a file of values.
 pub(crate) fn install_as_printed(cluster: &Cluster, file: Option<&str>, values: &[&str]) -> Result<f64> {
     let file: String = file.map(|file| format!(" -f '{file}'")).unwrap_or_default();
-    install_with(
-        cluster,
-        &chart(),
-        PRINTED_POOL,
-        &(file + &set(values)),
-        cluster.running_nodes().len(),
-    )
+    let nodes: usize = cluster.running_nodes().len();
+    install_with(cluster, &chart(), PRINTED_POOL, &(file + &set(values)), nodes)
 }
 
 /// The same with the pool on only these nodes.
 pub(crate) fn install_on(cluster: &Cluster, nodes: &[String], values: &[&str]) -> Result<f64> {
     let selector: &str = &format!("pools[0].spec.selector.nodes={{{}}}", nodes.join(","));
-    install_with(
-        cluster,
-        &chart(),
-        PRINTED_POOL,
-        &set(&[values, &[selector]].concat()),
-        nodes.len(),
-    )
+    let flags: String = set(&[values, &[selector]].concat());
+    install_with(cluster, &chart(), PRINTED_POOL, &flags, nodes.len())
 }
 
 fn set(values: &[&str]) -> String {
@@ -100,15 +92,8 @@ fn install_with(cluster: &Cluster, chart: &Path, pool: &str, flags: &str, nodes:
         cluster.run(&(page.command("helm install")? + flags))?;
         page.run_rest(|line| cluster.run(line))
     })?;
-    calmly("the pool is ready", TIMEOUT, || {
-        let ready = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status} {.status.nodes}"#;
-        let pool = cluster
-            .kubectl()
-            .args(["get", "storagepool", "default", "-o", ready])
-            .ok()?;
-        ensure!(pool.stdout == format!("True {nodes}"), "it says {:?}", pool.stdout);
-        Ok(())
-    })?;
+    let pool: String = format!("get storagepool default -o jsonpath={READY_STATUS},{{.status.nodes}}");
+    cluster.await_answer("the pool is ready", TIMEOUT, &pool, &format!("True,{nodes}"))?;
     // Whoever makes volumes comes up beside the engines.
     let args = ["rollout", "status", "deployment/cairn-csi-controller", "-n", NAMESPACE];
     cluster.kubectl().args(args).timeout(TIMEOUT).ok()?;
@@ -117,13 +102,7 @@ fn install_with(cluster: &Cluster, chart: &Path, pool: &str, flags: &str, nodes:
 
 /// Goes over to today's chart with what was set before and these values.
 pub(crate) fn upgrade(cluster: &Cluster, values: &[&str]) -> Result<()> {
-    let args = [
-        "upgrade",
-        "cairn",
-        "--namespace",
-        NAMESPACE,
-        "--reset-then-reuse-values",
-    ];
+    let args = ["upgrade", "cairn", "-n", NAMESPACE, "--reset-then-reuse-values"];
     let further = values.iter().flat_map(|value| ["--set", value]);
     let helm = cluster.helm().args(args).args(further).arg(chart());
     helm.timeout(TIMEOUT).ok()?;
@@ -146,20 +125,14 @@ pub(crate) fn upgrade_engines(cluster: &Cluster, tag: &str) -> Result<()> {
 
 /// Returns to the chart and the values before the last upgrade.
 pub(crate) fn roll_back(cluster: &Cluster) -> Result<()> {
-    cluster
-        .helm()
-        .args(["rollback", "cairn", "--namespace", NAMESPACE])
-        .timeout(TIMEOUT)
-        .ok()
-        .map(drop)
+    let helm = cluster.helm().args(["rollback", "cairn", "--namespace", NAMESPACE]);
+    helm.timeout(TIMEOUT).ok().map(drop)
 }
 
 /// Waits until exactly so many engines have an image with this tag.
 pub(crate) fn await_tag(cluster: &Cluster, tag: &str, engines: usize) -> Result<()> {
-    let images: &str = "jsonpath={.items[*].spec.containers[0].image}";
-    let label: &str = "app.kubernetes.io/component=engine";
     patiently(&format!("{engines} engines have the tag {tag}"), || {
-        let images: String = cluster.typed_words(&["get", "pods", "-n", NAMESPACE, "-o", images, "-l", label])?;
+        let images: String = cluster.get_component("engine", "{.items[*].spec.containers[0].image}")?;
         let new = images.split_whitespace().filter(|image| image.ends_with(tag));
         ensure!(new.count() == engines, "they are {images}");
         Ok(())
@@ -169,55 +142,31 @@ pub(crate) fn await_tag(cluster: &Cluster, tag: &str, engines: usize) -> Result<
 /// Waits until all node plugins are as the chart has them now.
 pub(crate) fn await_plugins(cluster: &Cluster) -> Result<()> {
     let line: String = format!("rollout status daemonset/cairn-csi-node -n {NAMESPACE} --timeout=30s");
-    patiently("all node plugins are new", || {
-        cluster.kubectl().args(line.split(' ')).ok().map(drop)
-    })
+    patiently("all node plugins are new", || cluster.ask(&line)).map(drop)
 }
 
 /// Removes the release. What it must leave is looked at when it is installed again.
 pub(crate) fn uninstall(cluster: &Cluster) -> Result<()> {
     UNINSTALL.run("Uninstall and keep the data", |line| cluster.run(line))?;
-    calmly("all its pods are gone", TIMEOUT, || {
-        let pods = cluster
-            .kubectl()
-            .args(["get", "pods", "-n", NAMESPACE, "-o", "name"])
-            .ok()?;
-        ensure!(pods.stdout.trim().is_empty(), "there are {}", pods.stdout.trim());
-        Ok(())
-    })?;
-    let kept = cluster
-        .kubectl()
-        .args(["get", "storagepool,storagecluster", "-o", "name"])
-        .ok()?;
-    ensure!(
-        kept.stdout.lines().count() == 2,
-        "of pool and cluster there is only {:?}",
-        kept.stdout
-    );
+    let pods: String = format!("get pods -n {NAMESPACE} -o name");
+    cluster.await_answer("all its pods are gone", TIMEOUT, &pods, "")?;
+    let kept: String = cluster.ask("get storagepool,storagecluster -o name")?;
+    ensure!(kept.lines().count() == 2, "of pool and cluster there is only {kept:?}");
     Ok(())
 }
 
 /// Prints what somebody would look at who wonders why it does not work.
 pub(crate) fn tell_what_is_wrong(cluster: &Cluster) {
-    let looks: [&[&str]; 5] = [
-        &["get", "pods,pvc", "--all-namespaces", "-o", "wide"],
-        &["get", "storageclusters,storagepools,storagenodes,cvol", "-o", "wide"],
-        &["get", "events", "--all-namespaces", "--sort-by=.lastTimestamp"],
-        &[
-            "logs",
-            "-n",
-            NAMESPACE,
-            "-l",
-            "app.kubernetes.io/name=cairn",
-            "--all-containers",
-            "--prefix",
-            "--tail=25",
-        ],
-        &["describe", "pods", "-n", "default"],
+    let lines: [&str; 5] = [
+        "get pods,pvc --all-namespaces -o wide",
+        "get storageclusters,storagepools,storagenodes,cvol -o wide",
+        "get events --all-namespaces --sort-by=.lastTimestamp",
+        &format!("logs -n {NAMESPACE} -l app.kubernetes.io/name=cairn --all-containers --prefix --tail=25"),
+        "describe pods -n default",
     ];
-    for look in looks {
-        println!("\n$ kubectl {}", look.join(" "));
-        match cluster.kubectl().args(look).run() {
+    for line in lines {
+        println!("\n$ kubectl {line}");
+        match cluster.kubectl().args(line.split(' ')).run() {
             Ok(ran) => {
                 let text = ran.text();
                 let lines: Vec<&str> = text.lines().collect();

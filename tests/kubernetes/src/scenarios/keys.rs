@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use cairn_tests::Tool;
 
-use super::faults::all_is_well;
+use super::faults::settle;
 use super::installation::{self, NAMESPACE};
 use super::recorders::{Recorders, uptime_ms};
 use super::typing::patiently;
@@ -15,15 +14,9 @@ use crate::cluster::faults::Fault;
 const DIR: &str = "/var/lib/cairn/certificates";
 const ENGINES: &str = "app.kubernetes.io/component=engine";
 
-fn on_node(cluster: &Cluster, node: &str, script: &str) -> Result<String> {
-    let words: Vec<String> = cluster.on_node(node)?;
-    let shell: Tool = Tool::new(&words[0]).args(&words[1..]).args(["sh", "-ec", script]);
-    Ok(shell.ok()?.stdout)
-}
-
 /// The public half of each node's key.
 fn keys(cluster: &Cluster) -> Result<BTreeSet<String>> {
-    let key = |node: &String| on_node(cluster, node, &format!("openssl pkey -pubout -in {DIR}/{node}.key.pem"));
+    let key = |node: &String| cluster.run_on(node, &format!("openssl pkey -pubout -in {DIR}/{node}.key.pem"));
     cluster.running_nodes().iter().map(key).collect()
 }
 
@@ -38,7 +31,7 @@ pub(crate) fn prove_private(cluster: &Cluster) -> Result<()> {
     ensure!(pods.contains("PUBLIC KEY") && !pods.contains("PRIVATE KEY") && !pods.contains("secretName"));
     for node in cluster.running_nodes() {
         // Not the temporary files of an installation that is under way.
-        let files: String = on_node(cluster, &node, &format!("cd {DIR}; grep -l 'PRIVATE KEY' *.pem"))?;
+        let files: String = cluster.run_on(&node, &format!("cd {DIR}; grep -l 'PRIVATE KEY' *.pem"))?;
         let own: String = format!("{node}.certificate.pem\n{node}.key.pem\n");
         ensure!(files == own, "{node} has keys in {files}");
     }
@@ -67,16 +60,9 @@ pub(crate) fn reissue(cluster: &Cluster) -> Result<()> {
 
 /// Without an operator, one engine's pod is replaced and all nodes reboot. Volumes serve again, and the keys change once it is back.
 pub(crate) fn prove_reboot(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
-    let scale = |replicas: u8| {
-        let line: String = format!("scale -n {NAMESPACE} deployment/cairn-operator --replicas={replicas}");
-        cluster.typed(&line)
-    };
-    scale(0)?;
+    cluster.scale("operator", 0)?;
     let operators: String = format!("get pods -n {NAMESPACE} -l app.kubernetes.io/component=operator -o name");
-    patiently("no operator runs", || {
-        ensure!(cluster.typed(&operators)?.is_empty(), "one does");
-        Ok(())
-    })?;
+    cluster.await_output("no operator runs", &operators, "")?;
     let (nodes, before): (Vec<String>, BTreeSet<String>) = (cluster.running_nodes(), keys(cluster)?);
     let first: String = format!(
         "pods -n {NAMESPACE} -l {ENGINES} --field-selector=spec.nodeName={}",
@@ -84,18 +70,13 @@ pub(crate) fn prove_reboot(cluster: &Cluster, recorders: &Recorders) -> Result<(
     );
     cluster.typed(&format!("delete {first}"))?;
     cluster.typed(&format!("wait {first} --for=condition=Ready"))?;
-    nodes
-        .iter()
-        .try_for_each(|node| cluster.inflict(Fault::PowerOff, node))?;
+    cluster.inflict_on_each(Fault::PowerOff, &nodes)?;
     let since_ms: u64 = uptime_ms()?;
-    nodes
-        .iter()
-        .try_for_each(|node| cluster.inflict(Fault::PowerOn, node))?;
+    cluster.inflict_on_each(Fault::PowerOn, &nodes)?;
     recorders.await_start("recorder-0", since_ms)?;
-    recorders.await_all()?;
-    all_is_well(cluster)?;
+    settle(cluster, recorders)?;
     ensure!(keys(cluster)? == before, "a key has changed without a certificate");
-    scale(2)?;
+    cluster.scale("operator", 2)?;
     patiently("every node has a new key", || {
         ensure!(keys(cluster)?.is_disjoint(&before), "one has the old one");
         Ok(())

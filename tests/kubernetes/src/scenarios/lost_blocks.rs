@@ -32,13 +32,12 @@ get "${home}volume?name=$VOLUME"
 "#;
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
-    plugin::install_built(cluster)?;
-    installation::install(cluster, &["preflight.enabled=false", "dashboard.enabled=true"])?;
+    installation::set_up(cluster, &["preflight.enabled=false", "dashboard.enabled=true"])?;
     cluster.apply("rotting", include_str!("lost_blocks.yaml"))?;
     cluster.await_fields("pod/rotting", "{.status.phase}", "Running")?;
     let write: String =
         format!("yes '{LINE}' | head -c {BLOCK} | dd of=/dev/disk bs={BLOCK} seek=5 iflag=fullblock conv=fsync");
-    cluster.typed_words(&["exec", "rotting", "--", "sh", "-c", &write])?;
+    cluster.exec("rotting", &write)?;
 
     let volume: String = cluster.get("pvc/rotting", "{.spec.volumeName}")?;
     let shown: Value = cairn(cluster, &format!("volume show {volume}"))?;
@@ -60,40 +59,26 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         Ok(())
     })?;
 
-    cluster.typed_words(&["exec", "rotting", "--", "sh", "-c", &write])?;
+    cluster.exec("rotting", &write)?;
     let reason: &str = r#"{.items[0].status.conditions[?(@.type=="Healthy")].reason}"#;
-    patiently("the loss has ended", || {
-        let path: String = format!("jsonpath={reason}");
-        let found: String = cluster.typed_words(&["get", "volumes.cairn.storage", "-A", "-o", &path])?;
-        ensure!(found == "Healthy", "it is '{found}'");
-        Ok(())
-    })?;
+    let line: String = format!("get volumes.cairn.storage -A -o jsonpath={reason}");
+    cluster.await_output("the loss has ended", &line, "Healthy")?;
     diagnose_objects(cluster)
 }
 
 /// The engines cannot see these problems.
 fn diagnose_objects(cluster: &Cluster) -> Result<()> {
-    let scale = |replicas: &str| {
-        cluster.typed_words(&[
-            "scale",
-            "-n",
-            "cairn-system",
-            "deployment/cairn-backup",
-            "--replicas",
-            replicas,
-        ])
-    };
     let await_problems = |times: usize| {
         let mut ids = ["BackupWorkerDown:", "BackupTargetNotReady:"].into_iter();
         ids.try_for_each(|id| cluster.shows("kubectl cairn status 2>&1 || true", id, times))
     };
-    scale("0")?;
+    cluster.scale("backup", 0)?;
     cluster.apply(
         "target",
         &backups::target("typo", "http://127.0.0.1:9/typo").to_string(),
     )?;
     await_problems(1)?;
-    scale("1")?;
+    cluster.scale("backup", 1)?;
     cluster.delete("target")?;
     await_problems(0)
 }

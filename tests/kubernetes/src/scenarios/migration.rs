@@ -1,7 +1,5 @@
 //! A StatefulSet's local volume moves to Cairn while it is written, and the command dies at the worst moment.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
@@ -18,31 +16,27 @@ const TREACHEROUS: &str =
 fn refuses_blind_copy(cluster: &Cluster) -> Result<()> {
     let label = |label: &str| cluster.typed_words(&["label", "--overwrite", "namespace", "default", label]);
     let line: &str = "kubectl cairn migrate data-mover-0 --dry-run";
+    let is_refused = |line: &str, words: &str| {
+        patiently(&format!("`{line}` is refused"), || {
+            let said: String = shell(cluster, line).run()?.text();
+            ensure!(said.contains(words), "{said}");
+            Ok(())
+        })
+    };
+    let unprivileged: String = format!("{line} --ignore-trusted-attributes");
     label("pod-security.kubernetes.io/enforce=baseline")?;
-    patiently("the migration is refused", || {
-        let said: String = shell(cluster, line).run()?.text();
-        ensure!(said.contains("--ignore-trusted-attributes"), "{said}");
-        Ok(())
-    })?;
-    shell(cluster, &format!("{line} --ignore-trusted-attributes")).ok()?;
+    is_refused(line, "--ignore-trusted-attributes")?;
+    shell(cluster, &unprivileged).ok()?;
     label("pod-security.kubernetes.io/enforce=restricted")?;
-    patiently("the unprivileged pod is refused", || {
-        let said: String = shell(cluster, &format!("{line} --ignore-trusted-attributes"))
-            .run()?
-            .text();
-        ensure!(said.contains("violates PodSecurity"), "{said}");
-        Ok(())
-    })?;
+    is_refused(&unprivileged, "violates PodSecurity")?;
     label("pod-security.kubernetes.io/enforce-")?;
     patiently("the migration is admitted", || shell(cluster, line).ok()).map(drop)
 }
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     let in_pod = |script: &str| {
-        patiently(script, || {
-            cluster.kubectl().args(["exec", "mover-0", "--", "true"]).ok()
-        })
-        .and_then(|_| cluster.typed_words(&["exec", "mover-0", "--", "sh", "-ec", script]))
+        cluster.typed("exec mover-0 -- true")?;
+        cluster.typed_words(&["exec", "mover-0", "--", "sh", "-ec", script])
     };
     cluster.apply("migration", include_str!("migration.yaml"))?;
     let look: &str = "cd /data; md5sum table; stat -c '%u %g %a %h %Y' table";
@@ -52,16 +46,10 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     refuses_blind_copy(cluster)?;
 
     let dir: PathBuf = cluster.commands().join("treacherous");
-    fs::create_dir_all(&dir)?;
-    fs::write(dir.join("kubectl"), TREACHEROUS)?;
-    fs::set_permissions(dir.join("kubectl"), fs::Permissions::from_mode(0o755))?;
+    cluster.write_script("treacherous/kubectl", TREACHEROUS)?;
     // The node's directory may have sectors of either size.
-    let killed = shell(
-        cluster,
-        r#"PATH="$0:$PATH" kubectl-cairn migrate data-mover-0 --ignore-sector-size"#,
-    )
-    .arg(dir)
-    .run()?;
+    let line: &str = r#"PATH="$0:$PATH" kubectl-cairn migrate data-mover-0 --ignore-sector-size"#;
+    let killed = shell(cluster, line).arg(dir).run()?;
     let left: String = cluster.typed_words(&["get", "pvc/data-mover-0", "pod/mover-0", "--ignore-not-found"])?;
     ensure!(left.is_empty(), "there is {left}, after {}", killed.text());
     ensure!(
@@ -85,7 +73,6 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     shell(cluster, &format!("kubectl cairn volume show {volume}")).ok()?;
     let reclaim: &str = r#"{"spec":{"persistentVolumeReclaimPolicy":"Delete"}}"#;
     cluster.typed_words(&["patch", "pv", &volume, "-p", reclaim])?;
-    cluster
-        .typed_words(&["wait", "--for=delete", "--timeout=100s", &format!("pv/{volume}")])
-        .map(drop)
+    cluster.typed(&format!("wait --for=delete --timeout=100s pv/{volume}"))?;
+    Ok(())
 }

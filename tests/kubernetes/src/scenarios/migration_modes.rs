@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use cairn_support::progress;
 use serde_json::{Value, json};
 
+use super::manifests::class;
 use super::plugin::shell;
 use super::typing::patiently;
 use crate::cluster::Cluster;
@@ -16,9 +17,6 @@ while :; do echo $((n + 1)) >>log; n=$((n + 1)); sleep 1; done"#;
 const BLOCK_WRITER: &str = r#"put() { echo $2 | dd of=/dev/disk bs=512 seek=$1 conv=sync,fsync; }
 trap 'put 1 evicted; exit' TERM
 while :; do put 0 $RANDOM; sleep 1; done"#;
-/// A raw device's partition table, and direct I/O to files, would need the sectors of the old one.
-const SMALL_SECTORS: &str = r#"{"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "small-sectors"},
-    "provisioner": "csi.cairn.storage", "parameters": {"sectorSize": "512"}}"#;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
@@ -119,7 +117,9 @@ fn migrate(cluster: &Cluster, node: &str, mode: Mode, path: &str) -> Result<()> 
 
 /// Needs `kubectl cairn`, and for the last mode a node with an NFS client.
 pub(crate) fn prove(cluster: &Cluster, node: &str, modes: &[Mode]) -> Result<()> {
-    cluster.apply("small-sectors", SMALL_SECTORS)?;
+    // A raw device's partition table, and direct I/O to files, would need the sectors of the old one.
+    let small_sectors: Value = class("small-sectors", &json!({"sectorSize": "512"}));
+    cluster.apply("small-sectors", &small_sectors.to_string())?;
     modes.iter().try_for_each(|mode| {
         let place: String = format!("/var/lib/kubelet/local-{}", mode.name());
         let make: String = match mode {

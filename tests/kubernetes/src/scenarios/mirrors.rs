@@ -72,14 +72,8 @@ pub(crate) fn move_to(cluster: &Cluster, node: &str) -> Result<()> {
 pub(crate) fn orphan(cluster: &Cluster) -> Result<()> {
     let name: String = volume(cluster)?;
     let mirror = format!("volumes.cairn.storage/{name}");
-    cluster.typed_words(&[
-        "delete",
-        "--ignore-not-found",
-        "statefulset/single",
-        CLAIM,
-        &format!("pv/{name}"),
-        &mirror,
-    ])?;
+    let objects: String = format!("statefulset/single {CLAIM} pv/{name} {mirror}");
+    cluster.typed(&format!("delete --ignore-not-found {objects}"))?;
     patiently("its mirror is back, and calls it an orphan", || {
         ensure!(
             !cluster.get(&mirror, "{.status.orphanedSince}")?.is_empty(),

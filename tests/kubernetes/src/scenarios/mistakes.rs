@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::installation::{self, NAMESPACE};
+use super::manifests::only_claim;
 use super::typing::calmly;
 use crate::cluster::Cluster;
 use crate::scenarios::installation::replica_count;
@@ -56,17 +57,6 @@ kind: PersistentVolumeClaim
 metadata: {name: typo}
 spec: {storageClassName: typo, accessModes: [ReadWriteOnce], resources: {requests: {storage: 64Mi}}}
 ";
-/// More than all disks have, and a claim that fits.
-const HUGE: &str = "apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: huge}
-spec: {storageClassName: cairn, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Ti}}}
-";
-const NEXT: &str = "apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: next}
-spec: {storageClassName: cairn, accessModes: [ReadWriteOnce], resources: {requests: {storage: 64Mi}}}
-";
 
 /// How many there are.
 pub(crate) const COUNT: usize = FIELDS.len() + OTHERS.len();
@@ -107,42 +97,20 @@ pub(crate) fn make(cluster: &Cluster, number: usize, meanwhile: Meanwhile<'_>) -
     let Some((_, wrong, right)) = FIELDS.get(number) else {
         return OTHERS[number - FIELDS.len()].1(cluster, meanwhile);
     };
-    change(cluster, wrong)?;
+    cluster.wish("storagecluster/cairn", wrong)?;
     sleep(UNNOTICED);
     let result = meanwhile();
-    change(cluster, right)?;
+    cluster.wish("storagecluster/cairn", right)?;
     result
-}
-
-fn change(cluster: &Cluster, spec: &str) -> Result<()> {
-    let patch = format!(r#"{{"spec":{spec}}}"#);
-    let args = ["patch", "storagecluster", "cairn", "--type=merge", "--patch", &patch];
-    cluster.typed_words(&args)?;
-    Ok(())
 }
 
 /// The storage does not need it to run. The next upgrade brings it back.
 fn delete_operator(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
-    cluster.typed_words(&[
-        "delete",
-        "deployment",
-        "cairn-operator",
-        "--namespace",
-        NAMESPACE,
-        "--ignore-not-found",
-    ])?;
+    let operator: String = format!("deployment cairn-operator --namespace {NAMESPACE}");
+    cluster.typed(&format!("delete {operator} --ignore-not-found"))?;
     sleep(UNNOTICED);
     let result = meanwhile();
-    let engines = [
-        "get",
-        "daemonset",
-        "cairn-engine",
-        "--namespace",
-        NAMESPACE,
-        "-o",
-        "name",
-    ];
-    cluster.typed_words(&engines)?;
+    cluster.typed(&format!("get daemonset cairn-engine --namespace {NAMESPACE} -o name"))?;
     installation::upgrade(cluster, &[])?;
     result
 }
@@ -197,16 +165,10 @@ spec:
 
 /// What is promised is not what is used: the pool takes further claims.
 fn claim_too_much(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
-    cluster.apply("huge", HUGE)?;
+    cluster.apply("huge", &only_claim("huge", "").replace("64Mi", "1Ti"))?;
     sleep(UNNOTICED);
-    cluster.apply("next", NEXT)?;
-    let bound = [
-        "wait",
-        "pvc/next",
-        "--for=jsonpath={.status.phase}=Bound",
-        "--timeout=100s",
-    ];
-    cluster.typed_words(&bound)?;
+    cluster.apply("next", &only_claim("next", ""))?;
+    cluster.typed("wait pvc/next --for=jsonpath={.status.phase}=Bound --timeout=100s")?;
     cluster.typed_words(&["wait", "storagepool/default", "--for=condition=Ready", "--timeout=100s"])?;
     cluster.delete("huge")?;
     cluster.delete("next")?;

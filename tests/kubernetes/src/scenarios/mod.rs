@@ -18,6 +18,7 @@ mod hooks;
 pub(crate) mod installation;
 pub(crate) mod keys;
 pub(crate) mod lost_blocks;
+pub(crate) mod manifests;
 pub(crate) mod migration;
 pub(crate) mod migration_modes;
 mod mirrors;
@@ -78,10 +79,6 @@ pub(crate) enum Hardware {
 }
 
 /// The image that was named, or one of what is built here.
-pub(crate) fn image_for_nodes(named: Option<&Path>) -> Result<PathBuf> {
-    image_of(Profile::Dev, named)
-}
-
 pub(crate) fn image_of(profile: Profile, named: Option<&Path>) -> Result<PathBuf> {
     if let Some(archive) = named {
         return Ok(archive.to_owned());

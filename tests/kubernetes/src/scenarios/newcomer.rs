@@ -17,24 +17,17 @@ use tempfile::TempDir;
 
 use super::plugin::shell;
 use super::typing::patiently;
-use super::{DISK_BYTES, DISKS};
+use super::{Hardware, begin};
+use crate::cluster::Cluster;
 use crate::cluster::plan::CONTROL;
 use crate::cluster::settings::REGISTRIES;
-use crate::cluster::{Cluster, Wishes};
 
 pub(crate) fn run(dir: &Path, release: &Folder) -> Result<()> {
     // Installed, it would start a server.
     let server: PathBuf =
         System::unpack(&target_dir().join("registry"), "amd64", &["docker-registry"])?.file("usr/bin/docker-registry");
     push::install()?;
-    let cluster: Cluster = crate::cluster::up(&Wishes {
-        dir: dir.to_owned(),
-        nodes: 3,
-        has_real_node: false,
-        disks: DISKS,
-        disk_bytes: DISK_BYTES,
-        images: Vec::new(),
-    })?;
+    let cluster: Cluster = begin(dir, 3, Hardware::SpareDisks, Vec::new())?;
     let registry: String = format!("{CONTROL}:5000");
     let trusted: PathBuf = dir.join(REGISTRIES).join(&registry).join("ca.crt");
     let result: Result<()> = serve(&cluster, &server, &registry, &trusted).and_then(|mut child| {

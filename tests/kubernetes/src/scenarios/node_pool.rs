@@ -77,8 +77,7 @@ impl<'a> NodePool<'a> {
 
     /// Destroys machines together, whatever is on them.
     pub(super) fn delete(&mut self, old: &[String]) -> Result<()> {
-        old.iter()
-            .try_for_each(|node| self.cluster.inflict(Fault::PowerOff, node))?;
+        self.cluster.inflict_on_each(Fault::PowerOff, old)?;
         for node in old {
             nodes::forget(self.cluster, node)?;
             self.nodes.retain(|own| own != node);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use cairn_tests::{Tool, wait};
 
-use super::faults::{all_is_well, node_of, takes_pods};
+use super::faults::{all_is_well, node_of, settle, takes_pods};
 use super::installation::NAMESPACE;
 use super::recorders::Recorders;
 use super::typing::{calmly, patiently};
@@ -17,29 +17,17 @@ const TIMEOUT: Duration = Duration::from_secs(240);
 const REFUSAL_S: &str = "20s";
 
 pub(crate) fn drain(cluster: &Cluster, node: &str, timeout: &str) -> Tool {
-    let args = [
-        "drain",
-        node,
-        "--ignore-daemonsets",
-        "--delete-emptydir-data",
-        "--force",
-    ];
-    let drain = cluster.kubectl().args(args).args(["--timeout", timeout]);
-    drain.timeout(TIMEOUT)
+    let line: String = format!("drain {node} --ignore-daemonsets --delete-emptydir-data --force --timeout {timeout}");
+    cluster.kubectl().args(line.split(' ')).timeout(TIMEOUT)
 }
 
 /// Removes the taints with this key. The node may have been deleted meanwhile, and its taints with it.
 pub(crate) fn untaint(cluster: &Cluster, node: &str, key: &str) -> Result<()> {
     calmly("the taint is gone", TIMEOUT, || {
-        let ran = cluster
-            .kubectl()
-            .args(["taint", "node", node, &format!("{key}-")])
-            .run()?;
-        ensure!(
-            ran.code == Some(0) || ran.text().contains("not found"),
-            "{}",
-            ran.text()
-        );
+        let taint: Tool = cluster.kubectl().args(["taint", "node", node, &format!("{key}-")]);
+        let ran = taint.run()?;
+        let said: String = ran.text();
+        ensure!(ran.code == Some(0) || said.contains("not found"), "{said}");
         Ok(())
     })
 }
@@ -80,8 +68,7 @@ pub(crate) fn drain_two(cluster: &Cluster, recorders: &Recorders) -> Result<()> 
     cluster.kubectl().args(["uncordon", first]).ok()?;
     patiently("the second node is drained", || drain(cluster, second, "180s").ok())?;
     cluster.kubectl().args(["uncordon", second]).ok()?;
-    recorders.await_all()?;
-    all_is_well(cluster)
+    settle(cluster, recorders)
 }
 
 /// Deletes a node that has lost its power, and returns the seconds until all volumes have three replicas again. Then a blank machine of the
@@ -92,11 +79,8 @@ pub(crate) fn replace(cluster: &Cluster, recorders: &Recorders) -> Result<f64> {
     let redundancy = || -> Result<String> {
         let path: &str =
             r#"jsonpath={range .status.conditions[?(@.type=="VolumesWhole")]}{.status} {.lastTransitionTime}{end}"#;
-        Ok(cluster
-            .kubectl()
-            .args(["get", "storagecluster", "cairn", "-o", path])
-            .ok()?
-            .stdout)
+        let get: Tool = cluster.kubectl().args(["get", "storagecluster", "cairn", "-o", path]);
+        Ok(get.ok()?.stdout)
     };
     let before: String = wait::until("the storage cluster says that no replica is missing", TIMEOUT, || {
         let said: String = redundancy()?;
@@ -113,8 +97,10 @@ pub(crate) fn replace(cluster: &Cluster, recorders: &Recorders) -> Result<f64> {
     all_is_well(cluster)?;
     let took = start.elapsed().as_secs_f64();
     recorders.await_all()?;
+    let ready: &str =
+        r#"get storagecluster cairn -o jsonpath={.status.conditions[?(@.type=="Ready")]['status','reason']}"#;
     calmly("the storage cluster is ready", TIMEOUT, || {
-        let reason = ready(cluster)?;
+        let reason: String = cluster.ask(ready)?;
         ensure!(reason.starts_with("True"), "it says {reason}");
         Ok(())
     })?;
@@ -122,25 +108,11 @@ pub(crate) fn replace(cluster: &Cluster, recorders: &Recorders) -> Result<f64> {
     cluster.inflict(Fault::Move, &node)?;
     cluster.inflict(Fault::PowerOn, &node)?;
     takes_pods(cluster, &node)?;
-    calmly("the new machine's disk is in the pool", TIMEOUT, || {
-        let nodes = ["get", "storagepool", "default", "-o", "jsonpath={.status.nodes}"];
-        let nodes = cluster.kubectl().args(nodes).ok()?.stdout;
-        ensure!(
-            nodes == cluster.nodes().len().to_string(),
-            "the pool has disks on {nodes} nodes"
-        );
-        Ok(())
-    })?;
-    recorders.await_all()?;
-    all_is_well(cluster)?;
+    let line: &str = "get storagepool default -o jsonpath={.status.nodes}";
+    let count: String = cluster.nodes().len().to_string();
+    cluster.await_answer("the new machine's disk is in the pool", TIMEOUT, line, &count)?;
+    settle(cluster, recorders)?;
     Ok(took)
-}
-
-/// The condition `Ready` of the StorageCluster, with its reason.
-fn ready(cluster: &Cluster) -> Result<String> {
-    let path = r#"jsonpath={.status.conditions[?(@.type=="Ready")]['status','reason']}"#;
-    let ready = ["get", "storagecluster", "cairn", "-o", path];
-    Ok(cluster.kubectl().args(ready).ok()?.stdout)
 }
 
 /// Deletes the Node of a machine that is gone, and its pods, as Kubernetes would a minute later.

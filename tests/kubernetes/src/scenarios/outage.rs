@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use cairn_support::progress::during;
 
-use super::claims::claim;
+use super::manifests::claim;
 use super::recorders::Recorders;
 use super::report::Report;
-use super::{faults, installation, plugin, shutdown};
+use super::{faults, installation, shutdown};
 use crate::cluster::faults::Fault;
 use crate::cluster::{CONTROL_PROGRAMS, Cluster, DNS};
 
@@ -20,8 +20,7 @@ const NODE_IDS: &str = "get storagenodes -o jsonpath={.items[*].status.nodeId}";
 /// After the power cut, the last node returns `minutes` after the first. After the shutdown, it takes a tenth of that.
 pub(crate) fn prove(cluster: &Cluster, minutes: u32, report: &mut Report) -> Result<()> {
     let apart: Duration = Duration::from_secs(60) * minutes;
-    plugin::install_built(cluster)?;
-    report.install_s = during("helm install", |_| installation::install(cluster, &[]))?;
+    report.install_s = installation::set_up(cluster, &[])?;
     let recorders: Recorders = during("four recorders", |_| Recorders::start(cluster))?;
     let result: Result<()> = (|| {
         let ids: String = cluster.typed(NODE_IDS)?;
@@ -32,8 +31,7 @@ pub(crate) fn prove(cluster: &Cluster, minutes: u32, report: &mut Report) -> Res
         start(cluster, &recorders, apart / 10)?;
         during("the whole cluster loses power", |_| {
             stop_control_plane(cluster)?;
-            let nodes: Vec<String> = cluster.nodes();
-            nodes.iter().try_for_each(|node| cluster.inflict(Fault::PowerOff, node))
+            cluster.inflict_on_each(Fault::PowerOff, &cluster.nodes())
         })?;
         start(cluster, &recorders, apart)?;
         ensure!(cluster.typed(NODE_IDS)? == ids, "a node has returned as a new one");
@@ -59,8 +57,7 @@ fn start(cluster: &Cluster, recorders: &Recorders, apart: Duration) -> Result<()
     during(&format!("{first} returns, and then the control plane"), |_| {
         cluster.inflict(Fault::PowerOn, first)?;
         sleep(HEAD_START);
-        let mut programs = CONTROL_PROGRAMS.into_iter();
-        programs.try_for_each(|program| cluster.inflict(Fault::Start, program))?;
+        cluster.inflict_on_each(Fault::Start, &CONTROL_PROGRAMS)?;
         shutdown::admit_pods(cluster, first)
     })?;
     for (turn, node) in (1..).zip(middle) {

@@ -103,8 +103,7 @@ fn run(pool: &mut NodePool<'_>, recorders: &Recorders, upgrade: &Upgrade, replac
     let old: Vec<String> = pool.nodes[..if upgrade.is_rolling { replaced.min(SIZE) } else { SIZE }].to_vec();
     pool.label(upgrade.label)?;
     (upgrade.sequence)(pool, &old)?;
-    recorders.await_all()?;
-    faults::all_is_well(pool.cluster)?;
+    faults::settle(pool.cluster, recorders)?;
     pool.await_protection("NoKnownRisk")
 }
 

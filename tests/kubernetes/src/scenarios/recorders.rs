@@ -245,13 +245,8 @@ impl Recorders {
     /// A volume is made larger, and its pod sees that without a restart.
     pub(crate) fn grow(&self, cluster: &Cluster, pod: &str) -> Result<()> {
         let size = || -> Result<u64> {
-            let df = ["exec", pod, "--", "df", "-P", "-k", "/data"];
-            let ran = cluster.kubectl().args(df).ok()?;
-            let blocks = ran
-                .stdout
-                .lines()
-                .nth(1)
-                .and_then(|line| line.split_whitespace().nth(1));
+            let table: String = cluster.ask(&format!("exec {pod} -- df -P -k /data"))?;
+            let blocks = table.lines().nth(1).and_then(|line| line.split_whitespace().nth(1));
             Ok(blocks.context("df says nothing")?.parse()?)
         };
         let before = calmly(&format!("{pod} answers"), TIMEOUT, size)?;
@@ -279,12 +274,8 @@ impl Recorders {
     /// Ends the pods, and keeps their volumes.
     pub(crate) fn stop(&self, cluster: &Cluster) -> Result<()> {
         scale(cluster, 0, 0)?;
-        calmly("the recorders are gone", TIMEOUT, || {
-            let pods = ["get", "pods", "-l", "test=records", "-o", "name"];
-            let pods = cluster.kubectl().args(pods).ok()?;
-            ensure!(pods.stdout.trim().is_empty(), "there are {}", pods.stdout.trim());
-            Ok(())
-        })
+        let line: &str = "get pods -l test=records -o name";
+        cluster.await_answer("the recorders are gone", TIMEOUT, line, "")
     }
 
     /// Starts them again.
@@ -325,8 +316,7 @@ fn milliseconds(text: &str) -> Option<u64> {
 
 fn scale(cluster: &Cluster, recorders: u8, blocks: u8) -> Result<()> {
     for (set, replicas) in [("recorder", recorders), ("blocks", blocks)] {
-        let args = ["scale", "statefulset", set, &format!("--replicas={replicas}")];
-        cluster.kubectl().args(args).ok()?;
+        cluster.ask(&format!("scale statefulset {set} --replicas={replicas}"))?;
     }
     Ok(())
 }

@@ -27,17 +27,10 @@ fn replicas(cluster: &Cluster) -> Result<Vec<Value>> {
 
 pub(super) fn prove(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
     let before: Vec<Value> = wait::until("all volumes are healthy", TIMEOUT, || replicas(cluster))?;
-    for fault in [Fault::PowerOff, Fault::Reinstall] {
-        cluster
-            .nodes()
-            .iter()
-            .try_for_each(|node| cluster.inflict(fault, node))?;
-    }
+    cluster.inflict_on_each(Fault::PowerOff, &cluster.nodes())?;
+    cluster.inflict_on_each(Fault::Reinstall, &cluster.nodes())?;
     let (written, since_ms): (u64, u64) = (recorders.written(POD), uptime_ms()?);
-    cluster
-        .nodes()
-        .iter()
-        .try_for_each(|node| cluster.inflict(Fault::PowerOn, node))?;
+    cluster.inflict_on_each(Fault::PowerOn, &cluster.nodes())?;
     let after: Vec<Value> = wait::until("all volumes are healthy again", TIMEOUT, || replicas(cluster))?;
     ensure!(after == before, "replicas were rebuilt: {before:?} became {after:?}");
     recorders.await_start(POD, since_ms)?;

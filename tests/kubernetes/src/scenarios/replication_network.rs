@@ -35,13 +35,6 @@ fn at_switch(cluster: &Cluster, script: &str) -> Result<String> {
     Ok(cluster.tool(Path::new("sh"))?.args(["-ec", script]).ok()?.stdout)
 }
 
-fn on_node(cluster: &Cluster, node: &str, script: &str) -> Result<String> {
-    at_switch(
-        cluster,
-        &format!("{} sh -ec '{script}'", cluster.on_node(node)?.join(" ")),
-    )
-}
-
 pub(super) fn set_cable(cluster: &Cluster, index: usize, state: &str) -> Result<()> {
     at_switch(cluster, &format!("ip link set second{index} {state}")).map(drop)
 }
@@ -54,8 +47,7 @@ pub(super) fn plug_in(cluster: &Cluster) -> Result<()> {
             cluster,
             &format!("ip link add second{index} up master second type veth peer name eth1 netns {pid}"),
         )?;
-        on_node(
-            cluster,
+        cluster.run_on(
             node,
             &format!("ip address add 10.93.0.1{index}/24 dev eth1; ip link set eth1 up"),
         )?;
@@ -66,7 +58,7 @@ pub(super) fn plug_in(cluster: &Cluster) -> Result<()> {
 /// By all nodes, through the first and the second interface.
 fn sent_bytes(cluster: &Cluster) -> Result<[f64; 2]> {
     cluster.nodes().iter().try_fold([0.0; 2], |[first, second], node| {
-        let table: String = on_node(cluster, node, "cat /proc/net/dev")?;
+        let table: String = cluster.run_on(node, "cat /proc/net/dev")?;
         let sent = |name: &str| {
             table
                 .split_once(name)

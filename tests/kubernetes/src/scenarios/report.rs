@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use cairn_support::table;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::recorders::Counts;
 
@@ -90,16 +90,9 @@ impl Report {
             let count: String = self.pool_upgrades.to_string();
             cells.push(vec!["node pools upgraded".to_owned(), count, String::new()]);
         }
-        let counts = [
-            (
-                format!("records lost, of {}", self.counts.records),
-                self.counts.records_lost,
-            ),
-            ("errors in pods".to_owned(), self.counts.io_errors),
-        ];
         // Without recorders, zeros would claim what nothing has counted.
         if self.counts.records > 0 || !self.is_clean() {
-            cells.extend(counts.map(|(what, count)| vec![what, count.to_string(), "0".to_owned()]));
+            cells.extend(count_rows(self.counts));
         }
         if !cells.is_empty() {
             println!();
@@ -126,9 +119,27 @@ impl Report {
             "records_lost": self.counts.records_lost,
             "io_errors": self.counts.io_errors,
         });
-        let text = serde_json::to_string_pretty(&figures)?;
-        fs::write(path, text + "\n").with_context(|| format!("cannot write {}", path.display()))
+        write_json(path, &figures)
     }
+}
+
+/// The table's rows for the recorders' counts, which must be 0.
+pub(crate) fn count_rows(counts: Counts) -> Vec<Vec<String>> {
+    let lost: String = format!("records lost, of {}", counts.records);
+    vec![
+        zero_row(&lost, counts.records_lost),
+        zero_row("errors in pods", counts.io_errors),
+    ]
+}
+
+/// The table's row for a count that must be 0.
+pub(crate) fn zero_row(what: &str, count: u64) -> Vec<String> {
+    vec![what.to_owned(), count.to_string(), "0".to_owned()]
+}
+
+pub(crate) fn write_json(path: &Path, figures: &Value) -> Result<()> {
+    let text = serde_json::to_string_pretty(figures)?;
+    fs::write(path, text + "\n").with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// The value that so many of a hundred do not exceed; 0 if there are none.

@@ -48,9 +48,7 @@ fn measure(cluster: &Cluster, numbers: Range<usize>) -> Result<[usize; 2]> {
 
 /// A node without an operator, whose loss would change how many of them ask.
 fn bystander(cluster: &Cluster) -> Result<String> {
-    let hosts: String = cluster.typed(
-        "-n cairn-system get pods -l app.kubernetes.io/component=operator -o jsonpath={.items[*].spec.nodeName}",
-    )?;
+    let hosts: String = cluster.get_component("operator", "{.items[*].spec.nodeName}")?;
     cluster
         .nodes()
         .into_iter()

@@ -34,7 +34,7 @@ fn write(cluster: &Cluster, pod: &str, last: &str) -> Result<()> {
     let found: String = cluster.typed(&format!("exec {pod} -- dd if=/dev/disk bs=4096 count=1 iflag=direct"))?;
     ensure!(found.trim_end_matches('\0') == last, "{pod} reads {found:?}");
     let script: String = format!("printf {pod} | dd of=/dev/disk bs=512 conv=sync,fsync");
-    cluster.typed_words(&["exec", pod, "--", "sh", "-c", &script]).map(drop)
+    cluster.exec(pod, &script).map(drop)
 }
 
 fn await_sharers(cluster: &Cluster, volume: &str, sharers: &Value) -> Result<()> {

@@ -31,13 +31,8 @@ pub(crate) fn image(profile: Profile) -> Result<PathBuf> {
 fn fail_over(cluster: &Cluster, volume: &str) -> Result<()> {
     let node: &str = PODS[1];
     cluster.inflict(Fault::PowerOff, node)?;
-    patiently("the dead node's pod is deleted", || {
-        ensure!(
-            cluster.typed("get pods -o name")? == format!("pod/{}", PODS[0]),
-            "not yet"
-        );
-        Ok(())
-    })?;
+    let survivor: String = format!("pod/{}", PODS[0]);
+    cluster.await_output("the dead node's pod is deleted", "get pods -o name", &survivor)?;
     let shown: Value = patiently("the volume is shown", || {
         volumes::cairn(cluster, &format!("volume show {volume}"))
     })?;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::faults::{run_on, signal_on, takes_pods};
+use super::faults::{signal_on, takes_pods};
 use super::installation::NAMESPACE;
 use super::typing::patiently;
 use crate::cluster::Cluster;
@@ -115,7 +115,7 @@ fn end_critical_pods(cluster: &Cluster, node: &str) -> Result<()> {
     patiently(&format!("the containers of {node} are told to stop"), || {
         signal_on(cluster, node, "kubelet", "STOP")?;
         let each: String = format!("for task in $tasks; do {ctr} kill --signal TERM $task || true; done");
-        run_on(cluster, node, &format!("tasks=$({ctr} list --quiet) && {each}"))
+        cluster.run_on(node, &format!("tasks=$({ctr} list --quiet) && {each}"))
     })?;
     let told: Instant = Instant::now();
     while told.elapsed() < CRITICAL_GRACE && signal_on(cluster, node, "cairn-engine", "0").is_ok() {

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::claims::claim;
-use super::typing::calmly;
+use super::manifests::{claim, claims, restored};
 use crate::cluster::Cluster;
 
 const TIMEOUT: Duration = Duration::from_secs(620);
@@ -39,12 +38,8 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         let ran = cluster.kubectl().args(["exec", pod, "--", "sh", "-c", words]).ok()?;
         Ok(ran.stdout.trim().to_owned())
     };
-    apply(
-        "original.yaml",
-        &[claim("original", ""), claim("second", "")].join("---\n"),
-    )?;
-    let label = ["label", "pvc/original", "pvc/second", "group=both"];
-    cluster.kubectl().args(label).ok()?;
+    apply("original.yaml", &claims(["original", "second"]))?;
+    cluster.ask("label pvc/original pvc/second group=both")?;
     wait_for(&["pod/original", "pod/second", "--for=condition=Ready"])?;
     shell("original", "echo before > /data/word && sync")?;
     apply("snapshots.yaml", SNAPSHOTS)?;
@@ -56,12 +51,8 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     wait_for(&made)?;
     shell("original", "echo after > /data/word && sync")?;
 
-    let from = |kind: &str, name: &str, group: &str| format!("  dataSource: {{{group}kind: {kind}, name: {name}}}");
-    let snapshot = from("VolumeSnapshot", "monday", "apiGroup: snapshot.storage.k8s.io, ");
-    let copies = [
-        claim("restored", &snapshot),
-        claim("cloned", &from("PersistentVolumeClaim", "original", "")),
-    ];
+    let original: &str = "  dataSource: {kind: PersistentVolumeClaim, name: original}";
+    let copies = [restored("restored", "monday"), claim("cloned", original)];
     apply("copies.yaml", &copies.join("---\n"))?;
     wait_for(&["pod/restored", "pod/cloned", "--for=condition=Ready"])?;
     let found = (shell("restored", "cat /data/word")?, shell("cloned", "cat /data/word")?);
@@ -77,10 +68,6 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         let delete = ["delete", "--wait=false", "--grace-period=1", "-f"];
         cluster.kubectl().args(delete).arg(cluster.commands().join(file)).ok()?;
     }
-    calmly("all volumes and snapshots are gone", TIMEOUT, || {
-        let left = "persistentvolumes,volumesnapshotcontents,volumegroupsnapshotcontents";
-        let left = cluster.kubectl().args(["get", left, "-o", "name"]).ok()?.stdout;
-        ensure!(left.trim().is_empty(), "there are {}", left.trim());
-        Ok(())
-    })
+    let left: &str = "get persistentvolumes,volumesnapshotcontents,volumegroupsnapshotcontents -o name";
+    cluster.await_answer("all volumes and snapshots are gone", TIMEOUT, left, "")
 }

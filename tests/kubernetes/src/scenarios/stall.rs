@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use cairn_tests::Tool;
 
+use crate::cluster::entries;
+
 /// For how long devices are watched.
 const WATCH: Duration = Duration::from_secs(10);
 /// Tasks whose stacks are shown.
@@ -66,14 +68,6 @@ fn conclude(pressure: &str, answer: Duration, devices: &str) -> &'static str {
 
 fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
-}
-
-fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(dir)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
 }
 
 /// Reads a device's `stat` file. Reads, writes, discards and flushes are counted apart there.

@@ -5,9 +5,9 @@ use cairn_release::image;
 use cairn_tests::s3;
 use serde_json::{Value, json};
 
-use super::backups::{holds, shell};
-use super::claims::claim;
+use super::backups::{has_metric, holds, shell};
 use super::installation::NAMESPACE;
+use super::manifests::pod;
 use super::typing::patiently;
 use crate::cluster::Cluster;
 
@@ -82,20 +82,13 @@ pub(super) fn prove(cluster: &Cluster, url: &str) -> Result<()> {
         remote(cluster, "copy demote vault/default.db")
     })?;
     cluster.shows("kubectl get pvc -l app=db", "Bound", 1)?;
-    cluster.apply("pod", claim("tables", "").split_once("---\n").unwrap_or_default().1)?;
+    cluster.apply("pod", &pod("tables"))?;
     patiently("the pod waits", || {
         cluster.run("kubectl describe pod tables | grep -E 'standby|its copy'")
     })?;
     println!("{}", cluster.run("kubectl cairn copy promote vault/default.db")?);
     holds(cluster, "tables", "last")?;
-    let address: String = cluster.typed(&format!(
-        "get pods -n {NAMESPACE} -l app.kubernetes.io/component=backup -o jsonpath={{.items[0].status.podIP}}"
-    ))?;
-    shell(
-        cluster,
-        "s3",
-        &format!("wget -qO- http://{address}:7413/metrics | grep 'cairn_copy_standby.*[}}] [1-9]'"),
-    )?;
+    has_metric(cluster, "cairn_copy_standby")?;
     cluster.delete("copy")?;
     cluster.run("kubectl cairn copy delete vault/default.db")?;
     cluster.delete("remote")

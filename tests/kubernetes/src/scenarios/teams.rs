@@ -6,10 +6,9 @@ use anyhow::{Result, ensure};
 use cairn_support::progress;
 
 use super::backups::{holds, shell};
-use super::claims::{claim, only_claim};
-use super::installation::NAMESPACE;
+use super::manifests::{claim, only_claim};
 use super::typing::patiently;
-use super::{alerts, backups, installation, plugin, replication_network};
+use super::{alerts, backups, installation, replication_network};
 use crate::cluster::Cluster;
 
 pub(crate) const NODES: u8 = 4;
@@ -151,24 +150,17 @@ fn driver_alerts(cluster: &Cluster) -> Result<()> {
         cluster.await_fields("pvc/slow", "{.status.phase}", "Bound")?;
         cluster.typed("delete pvc slow").map(drop)
     })?;
-    alerts::fires_for(cluster, "CsiDriverDown", || {
-        cluster
-            .typed(&format!(
-                "scale -n {NAMESPACE} deployment/cairn-csi-controller --replicas=0"
-            ))
-            .map(drop)
-    })
+    alerts::fires_for(cluster, "CsiDriverDown", || cluster.scale("csi-controller", 0))
 }
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     ensure!(cluster.nodes().len() == usize::from(NODES), "it needs {NODES} nodes");
-    plugin::install_built(cluster)?;
     for (index, node) in cluster.nodes().iter().enumerate() {
         cluster.typed(&format!(
             "label --overwrite node {node} topology.kubernetes.io/zone=z{index}"
         ))?;
     }
-    progress::during("helm install", |_| installation::install(cluster, &VALUES))?;
+    installation::set_up(cluster, &VALUES)?;
     class(cluster, "immediate", "")?;
     progress::during("quotas and usage", |_| quotas(cluster))?;
     progress::during("zones and locality", |_| placement(cluster))?;

@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use super::backups::holds;
-use super::claims::claim;
 use super::installation::NAMESPACE;
+use super::manifests::claim;
 use super::typing::patiently;
 use crate::cluster::Cluster;
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use cairn_tests::Tool;
 
+use super::installation::NAMESPACE;
 use crate::cluster::Cluster;
 pub(crate) use crate::cluster::calmly;
 
@@ -36,15 +37,8 @@ impl Cluster {
     /// Deletes what such a manifest has made, without waiting for it.
     pub(crate) fn delete(&self, name: &str) -> Result<()> {
         let path = self.commands().join(format!("{name}.yaml")).display().to_string();
-        let args = [
-            "delete",
-            "--wait=false",
-            "--ignore-not-found",
-            "--grace-period=1",
-            "-f",
-            &path,
-        ];
-        self.typed_words(&args)?;
+        let flags: [&str; 3] = ["--wait=false", "--ignore-not-found", "--grace-period=1"];
+        self.typed_words(&[&["delete", "-f", &path], &flags[..]].concat())?;
         Ok(())
     }
 
@@ -62,26 +56,44 @@ impl Cluster {
         })
     }
 
+    /// Repeats [`Self::typed`] until it prints `expected`.
+    pub(crate) fn await_output(&self, what: &str, line: &str, expected: &str) -> Result<()> {
+        patiently(what, || {
+            let found: String = self.typed(line)?;
+            ensure!(found == expected, "`kubectl {line}` prints {found:?}");
+            Ok(())
+        })
+    }
+
+    /// Fields of the list of a component's pods, by a JSONPath template without spaces.
+    pub(crate) fn get_component(&self, component: &str, path: &str) -> Result<String> {
+        let selector: String = format!("app.kubernetes.io/component={component}");
+        self.typed(&format!("get pods -n {NAMESPACE} -l {selector} -o jsonpath={path}"))
+    }
+
+    /// Scales one of Cairn's Deployments.
+    pub(crate) fn scale(&self, component: &str, replicas: u8) -> Result<()> {
+        let line: String = format!("scale -n {NAMESPACE} deployment/cairn-{component} --replicas={replicas}");
+        self.typed(&line).map(drop)
+    }
+
+    /// Runs a script in a pod, with retries, and returns what it prints.
+    pub(crate) fn exec(&self, pod: &str, script: &str) -> Result<String> {
+        self.typed_words(&["exec", pod, "--", "sh", "-c", script])
+    }
+
     /// Changes fields of the spec of `KIND/NAME`.
     pub(crate) fn wish(&self, object: &str, spec: &str) -> Result<()> {
-        self.typed_words(&[
-            "patch",
-            object,
-            "--type=merge",
-            "--patch",
-            &format!(r#"{{"spec":{spec}}}"#),
-        ])?;
+        let patch: String = format!(r#"{{"spec":{spec}}}"#);
+        self.typed_words(&["patch", object, "--type=merge", "--patch", &patch])?;
         Ok(())
     }
 
     /// Runs a shell's line as root on a node, and returns what it prints.
     pub(crate) fn run_on(&self, node: &str, line: &str) -> Result<String> {
         let words: Vec<String> = self.on_node(node)?;
-        Ok(Tool::new(&words[0])
-            .args(&words[1..])
-            .args(["sh", "-ec", line])
-            .ok()?
-            .stdout)
+        let shell: Tool = Tool::new(&words[0]).args(&words[1..]).args(["sh", "-ec", line]);
+        Ok(shell.ok()?.stdout)
     }
 }
 

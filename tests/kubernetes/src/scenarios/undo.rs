@@ -5,7 +5,7 @@ use cairn_support::progress;
 use serde_json::{Value, json};
 
 use super::typing::patiently;
-use super::{accidents, backups, branch, hooks, installation, plugin, standby, tenancy};
+use super::{accidents, backups, branch, hooks, installation, standby, tenancy};
 use crate::cluster::Cluster;
 
 const SHOP: &str = include_str!("undo.yaml");
@@ -13,11 +13,8 @@ const PODS: [&str; 3] = ["db-0", "db-1", "deployment/web"];
 
 fn await_starts(cluster: &Cluster, expected: [&str; 3]) -> Result<()> {
     for (pod, expected) in PODS.into_iter().zip(expected) {
-        patiently(&format!("{pod} has '{expected}'"), || {
-            let found: String = cluster.typed(&format!("exec -n shop {pod} -- cat /data/starts"))?;
-            ensure!(found == expected, "it has '{found}'");
-            Ok(())
-        })?;
+        let line: String = format!("exec -n shop {pod} -- cat /data/starts");
+        cluster.await_output(&format!("{pod} has '{expected}'"), &line, expected)?;
     }
     for claim in ["data-db-0", "data-db-1", "web"] {
         patiently("the revision is noted", || {
@@ -68,21 +65,13 @@ fn revert(cluster: &Cluster) -> Result<()> {
     )?;
     cluster.shows("kubectl get volumesnapshot -n shop noon", " true ", 1)?;
     cluster.run("kubectl exec -n shop deployment/web -- sh -c 'printf x >>/data/starts'")?;
-    create(
-        "VolumeRevert",
-        "foreign",
-        json!({"claim": "data-db-0", "volumeSnapshot": "noon"}),
-    )?;
-    create(
-        "VolumeRevert",
-        "early",
-        json!({"claim": "web", "time": "2001-01-01T00:00:00+02:00"}),
-    )?;
-    create(
-        "VolumeRevert",
-        "back",
-        json!({"claim": "web", "volumeSnapshot": "noon"}),
-    )?;
+    for (name, spec) in [
+        ("foreign", json!({"claim": "data-db-0", "volumeSnapshot": "noon"})),
+        ("early", json!({"claim": "web", "time": "2001-01-01T00:00:00+02:00"})),
+        ("back", json!({"claim": "web", "volumeSnapshot": "noon"})),
+    ] {
+        create("VolumeRevert", name, spec)?;
+    }
     says("foreign", "RevertFailed")
         .and_then(|()| says("early", "as old as"))
         .and_then(|()| says("back", "uses the PVC"))?;
@@ -113,22 +102,19 @@ fn abandon(cluster: &Cluster) -> Result<()> {
 }
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
-    plugin::install_built(cluster)?;
-    progress::during("helm install", |_| {
-        installation::install(
-            cluster,
-            &[
-                "operator.orphansToBinAfter=1s",
-                "preflight.enabled=false",
-                "hooks.namespaces={default}",
-                "branches.enabled=true",
-                "copies.enabled=true",
-                "undo.enabled=true",
-                "quotas.enforceClasses=true",
-                "quotas.protect=true",
-            ],
-        )
-    })?;
+    installation::set_up(
+        cluster,
+        &[
+            "operator.orphansToBinAfter=1s",
+            "preflight.enabled=false",
+            "hooks.namespaces={default}",
+            "branches.enabled=true",
+            "copies.enabled=true",
+            "undo.enabled=true",
+            "quotas.enforceClasses=true",
+            "quotas.protect=true",
+        ],
+    )?;
     progress::during("undo and undelete among other objects", |_| {
         accidents::surroundings::prove(cluster)
     })?;

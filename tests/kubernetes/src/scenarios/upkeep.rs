@@ -66,7 +66,7 @@ pub(super) fn upgrade_to(cluster: &Cluster, tag: &str) -> Result<()> {
     installation::await_ready(cluster)
 }
 
-pub(super) fn image_with(tag: &str) -> Result<String> {
+pub(crate) fn image_with(tag: &str) -> Result<String> {
     let repository: &str = image::NAME.rsplit_once(':').context("the image has no tag")?.0;
     Ok(format!("{repository}:{tag}"))
 }

@@ -24,7 +24,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use cairn_release::image;
+use cairn_release::image::{self, Profile};
 use cairn_support::progress;
 use clap::Args;
 
@@ -32,7 +32,7 @@ use crate::cluster::Cluster;
 use crate::cluster::throttle::Throttle;
 use crate::scenarios::node_pool::{MACHINES, NodePool};
 use crate::scenarios::recorders::Recorders;
-use crate::scenarios::{Hardware, NODES, faults, installation, plugin, stall, typing, volumes};
+use crate::scenarios::{Hardware, NODES, faults, installation, plugin, stall, typing, upkeep, volumes};
 use calendar::{Entry, Form, Machine};
 use release::Release;
 use report::Report;
@@ -79,7 +79,7 @@ pub(crate) struct Options {
 
 /// Runs it on a cluster of its own in `dir`.
 pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
-    let archive = crate::scenarios::image_for_nodes(options.image.as_deref())?;
+    let archive = crate::scenarios::image_of(Profile::Dev, options.image.as_deref())?;
     let since: Option<Release> = options.since.as_deref().map(Release::named).transpose()?;
     let first = since.as_ref().map_or(&archive, |since| &since.image);
     let mut images: Vec<PathBuf> = vec![first.clone()];
@@ -178,9 +178,8 @@ fn now() -> u64 {
 }
 
 fn name_images(cluster: &Cluster) -> Result<()> {
-    let repository = image::NAME.rsplit_once(':').context("the image has no tag")?.0;
     TAGS.iter()
-        .try_for_each(|tag| cluster.name_image(image::NAME, &format!("{repository}:{tag}")))
+        .try_for_each(|tag| cluster.name_image(image::NAME, &upkeep::image_with(tag)?))
 }
 
 /// Gives the image of an earlier release, which the nodes have, a tag of its own, and brings today's: both may have the same name.

@@ -83,10 +83,7 @@ fn move_pod(cluster: &Cluster, pod: &str) -> Result<String> {
     let node: String = calmly(&format!("the node of {pod} is tainted"), TIMEOUT, || {
         // Asked anew each time: a pool's upgrade may delete that node for good.
         let node: String = node_of(cluster, pod)?;
-        cluster
-            .kubectl()
-            .args(["taint", "node", &node, "--overwrite", ELSEWHERE])
-            .ok()?;
+        cluster.ask(&format!("taint node {node} --overwrite {ELSEWHERE}"))?;
         Ok(node)
     })?;
     // The taint goes with the Node, and a new machine may take its name.
@@ -123,15 +120,6 @@ fn entrust(cluster: &Cluster) -> Result<()> {
     let secret = ["create", "secret", "tls", "cairn-authority", &files[0], &files[1]];
     let secret = cluster.typed_words(&[&secret[..], &["--dry-run=client", "-o", "jsonpath={.data}"]].concat())?;
     let patch = format!(r#"{{"data":{secret}}}"#);
-    let args = [
-        "patch",
-        "secret",
-        "cairn-authority",
-        "--namespace",
-        NAMESPACE,
-        "--patch",
-        &patch,
-    ];
-    cluster.typed_words(&args)?;
+    cluster.typed_words(&["patch", "secret", "cairn-authority", "-n", NAMESPACE, "--patch", &patch])?;
     Ok(())
 }

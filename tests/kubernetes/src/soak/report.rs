@@ -1,15 +1,15 @@
 //! The soak test's report: three counts that must be 0.
 
-use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cairn_support::table;
 use serde_json::json;
 
 use crate::scenarios::recorders::Counts;
+use crate::scenarios::report::{count_rows, write_json, zero_row};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Report {
     pub(super) seed: u64,
     pub(super) months: u64,
@@ -35,16 +35,7 @@ impl Report {
         Self {
             seed,
             months,
-            planned: 0,
-            events: 0,
-            pool_upgrades: 0,
-            shutdowns: 0,
-            start_s: 0.0,
-            start_restarts: 0,
-            failure: None,
-            minutes: 0.0,
-            counts: Counts::default(),
-            degraded: 0,
+            ..Self::default()
         }
     }
 
@@ -62,19 +53,9 @@ impl Report {
             "{verdict}: {} of {} events in {:.0} minutes",
             self.events, self.planned, self.minutes
         );
-        let rows = [
-            (
-                format!("records lost, of {}", self.counts.records),
-                self.counts.records_lost,
-            ),
-            ("errors in pods".to_owned(), self.counts.io_errors),
-            (
-                "volumes that lack a replica at the end".to_owned(),
-                self.degraded as u64,
-            ),
-        ];
+        let mut cells: Vec<Vec<String>> = count_rows(self.counts);
+        cells.push(zero_row("volumes that lack a replica at the end", self.degraded as u64));
         println!();
-        let cells = rows.map(|(what, count)| vec![what, count.to_string(), "0".to_owned()]);
         table::print(&[&title, "counted", "at most"], &cells);
         println!(
             "among the events: {} node pools upgraded, {} graceful shutdowns",
@@ -100,7 +81,6 @@ impl Report {
             "io_errors": self.counts.io_errors,
             "degraded_at_end": self.degraded,
         });
-        let text = serde_json::to_string_pretty(&figures)?;
-        fs::write(path, text + "\n").with_context(|| format!("cannot write {}", path.display()))
+        write_json(path, &figures)
     }
 }

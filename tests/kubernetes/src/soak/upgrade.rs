@@ -3,13 +3,12 @@
 use anyhow::{Result, ensure};
 use cairn_support::progress;
 
-use crate::cluster::Cluster;
-use crate::scenarios::claims::claim;
+use crate::cluster::{Cluster, READY_STATUS};
+use crate::scenarios::manifests::{claim, restored};
 use crate::scenarios::recorders::Recorders;
 use crate::scenarios::typing::patiently;
 use crate::scenarios::{faults, installation, keys};
 
-const READY: &str = r#"{.status.conditions[?(@.type=="Ready")].status}"#;
 const UP_TO_DATE: &str = r#"{.status.conditions[?(@.type=="UpToDate")].reason}"#;
 /// What the old operator and driver reconcile first, and the new ones take over.
 const RESOURCES: &str = "apiVersion: snapshot.storage.k8s.io/v1
@@ -32,8 +31,7 @@ spec: {volumes: 6}
 pub(super) fn prove(cluster: &Cluster, recorders: &Recorders, old: &str, new: &str) -> Result<()> {
     let settled = || -> Result<()> {
         installation::await_ready(cluster)?;
-        recorders.await_all()?;
-        faults::all_is_well(cluster)
+        faults::settle(cluster, recorders)
     };
     progress::during("a snapshot, a schedule and a quota of the old release", |_| {
         create_resources(cluster)
@@ -63,19 +61,18 @@ pub(super) fn prove(cluster: &Cluster, recorders: &Recorders, old: &str, new: &s
 fn create_resources(cluster: &Cluster) -> Result<()> {
     cluster.apply("old", &claim("old", ""))?;
     cluster.typed("label pvc/old release=old")?;
-    shell(cluster, "old", "echo before > /data/word && sync")?;
+    cluster.exec("old", "echo before > /data/word && sync")?;
     cluster.apply("resources", RESOURCES)?;
     cluster.await_fields("volumesnapshot/old", "{.status.readyToUse}", "true")?;
-    cluster.await_fields("storagequota/old", READY, "True")?;
-    shell(cluster, "old", "echo after > /data/word && sync").map(drop)
+    cluster.await_fields("storagequota/old", READY_STATUS, "True")?;
+    cluster.exec("old", "echo after > /data/word && sync").map(drop)
 }
 
 fn verify_resources(cluster: &Cluster) -> Result<()> {
     let before: String = cluster.get("volumesnapshots", "{.items[*].metadata.name}")?;
-    let source: &str = "  dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: old}";
-    cluster.apply("restored", &claim("restored", source))?;
+    cluster.apply("restored", &restored("restored", "old"))?;
     for (pod, expected) in [("restored", "before"), ("old", "after")] {
-        let found: String = shell(cluster, pod, "cat /data/word")?;
+        let found: String = cluster.exec(pod, "cat /data/word")?;
         ensure!(found == expected, "PVC {pod} holds '{found}'");
     }
     cluster.apply("seventh", &claim("seventh", ""))?;
@@ -95,8 +92,4 @@ fn verify_resources(cluster: &Cluster) -> Result<()> {
     ["seventh", "restored", "resources", "old"]
         .into_iter()
         .try_for_each(|name| cluster.delete(name))
-}
-
-fn shell(cluster: &Cluster, pod: &str, script: &str) -> Result<String> {
-    cluster.typed_words(&["exec", pod, "--", "sh", "-c", script])
 }

@@ -1,7 +1,6 @@
 //! PostgreSQL with its data and its WAL on two PVCs, deployed by Helm. A version whose name begins with "bad" deletes all orders.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
@@ -9,15 +8,10 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::scenarios::installation::replica_count;
+use crate::scenarios::manifests::class;
 use crate::scenarios::plugin::shell;
 use crate::scenarios::typing::patiently;
 
-const CLASS: &str = "apiVersion: storage.k8s.io/v1
-kind: StorageClass
-metadata: {name: cairn-points}
-provisioner: csi.cairn.storage
-parameters: {recoveryPoints: 'true', replicas: 'COUNT'}
-";
 const BATCH: u32 = 100;
 
 /// Who types `kubectl cairn`.
@@ -39,17 +33,14 @@ pub(super) struct Database<'a> {
 
 impl<'a> Database<'a> {
     pub(super) fn start(cluster: &'a Cluster, namespace: &str, user: User) -> Result<Self> {
-        let (chart, tenant): (PathBuf, PathBuf) = (cluster.commands().join("db"), cluster.commands().join("tenant"));
+        let chart: PathBuf = cluster.commands().join("db");
         fs::create_dir_all(chart.join("templates"))?;
         fs::write(chart.join("Chart.yaml"), "{apiVersion: v2, name: db, version: 1.0.0}")?;
         fs::write(chart.join("templates/db.yaml"), include_str!("database.yaml"))?;
-        fs::create_dir_all(&tenant)?;
-        fs::write(
-            tenant.join("kubectl"),
-            "#!/bin/sh\nexec \"${0%/*}/../kubectl\" --as=tenant \"$@\"\n",
-        )?;
-        fs::set_permissions(tenant.join("kubectl"), fs::Permissions::from_mode(0o755))?;
-        cluster.apply("points", &CLASS.replace("COUNT", &replica_count(cluster)?))?;
+        let as_tenant: &str = "#!/bin/sh\nexec \"${0%/*}/../kubectl\" --as=tenant \"$@\"\n";
+        cluster.write_script("tenant/kubectl", as_tenant)?;
+        let parameters: Value = json!({"recoveryPoints": "true", "replicas": replica_count(cluster)?});
+        cluster.apply("points", &class("cairn-points", &parameters).to_string())?;
         let mut database: Self = Self {
             cluster,
             namespace: namespace.to_owned(),
@@ -70,12 +61,8 @@ impl<'a> Database<'a> {
 
     /// `words` begin with the version.
     fn helm(&self, words: &str) -> Result<()> {
-        self.cluster
-            .run(&format!(
-                "helm upgrade db ./db -n {} --set version={words}",
-                self.namespace
-            ))
-            .map(drop)
+        let line: String = format!("helm upgrade db ./db -n {} --set version={words}", self.namespace);
+        self.cluster.run(&line).map(drop)
     }
 
     pub(super) fn kubectl(&self, words: &str) -> Result<String> {
@@ -99,12 +86,8 @@ impl<'a> Database<'a> {
         } else {
             ""
         };
-        let ran = shell(
-            self.cluster,
-            &format!("{path} kubectl-cairn {command} -n {}", self.namespace),
-        )
-        .dir(&self.cluster.commands())
-        .run()?;
+        let line: String = format!("{path} kubectl-cairn {command} -n {}", self.namespace);
+        let ran = shell(self.cluster, &line).dir(&self.cluster.commands()).run()?;
         ensure!(
             ran.code == Some(code) && words.iter().all(|word| ran.text().contains(word)),
             "`{command}` ended with {:?}: {}",
@@ -128,10 +111,8 @@ impl<'a> Database<'a> {
             ))?;
             self.kubectl(&format!("exec db-0 -- grep -x {version} /tmp/ready"))?;
             for claim in ["data-db-0", "wal"] {
-                self.cluster.run(&format!(
-                    "kubectl cairn volume points {}/{claim} | grep {revision}",
-                    self.namespace
-                ))?;
+                let points: String = format!("kubectl cairn volume points {}/{claim}", self.namespace);
+                self.cluster.run(&format!("{points} | grep {revision}"))?;
             }
             self.kubectl("exec db-0 -- psql -Atc 'select count(*) from orders'")
         })?;

@@ -13,6 +13,12 @@ fn has_policy(db: &Database<'_>, policy: &str) -> Result<()> {
     .map(drop)
 }
 
+/// A line that succeeds if the bin has exactly this many volumes of the database's namespace.
+fn bin_has(db: &Database<'_>, count: usize) -> String {
+    let namespace: &str = &db.namespace;
+    format!("kubectl cairn bin list | grep -v @ | grep -c ' {namespace}/' | grep -x {count}")
+}
+
 /// The pod keeps the deleted PVCs, and a deleted PersistentVolume. A database operator's annotation survives.
 pub(super) fn terminating(db: &mut Database<'_>) -> Result<()> {
     db.kubectl("annotate pvc --all cnpg.io/nodeSerial=1")?;
@@ -55,10 +61,7 @@ pub(super) fn recreated(db: &mut Database<'_>) -> Result<()> {
     })?;
     db.is_intact()?;
     has_policy(db, "Delete")?;
-    db.cluster.run(&format!(
-        "kubectl cairn bin list | grep -v @ | grep -c ' {}/' | grep -x 2",
-        db.namespace
-    ))?;
+    db.cluster.run(&bin_has(db, 2))?;
     db.upgrade("third")
 }
 
@@ -66,11 +69,7 @@ pub(super) fn recreated(db: &mut Database<'_>) -> Result<()> {
 pub(super) fn twice(db: &mut Database<'_>) -> Result<()> {
     let remove = |entries: usize| {
         db.kubectl("delete statefulset/db pvc/data-db-0 pvc/wal rolebinding/tenant")?;
-        let count: String = format!(
-            "kubectl cairn bin list | grep -v @ | grep -c ' {}/' | grep -x {entries}",
-            db.namespace
-        );
-        patiently("they are in the bin", || db.cluster.run(&count))
+        patiently("they are in the bin", || db.cluster.run(&bin_has(db, entries)))
     };
     db.cluster.run("kubectl cairn bin empty --yes")?;
     remove(2)?;

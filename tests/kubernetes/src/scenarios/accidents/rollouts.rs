@@ -1,10 +1,10 @@
 //! A bad version destroys the data, and is undone.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::database::Database;
-use crate::scenarios::claims::claim;
+use crate::scenarios::manifests::pod;
 
 const UNDO: &str = "undo statefulset/db --yes";
 const DRY_RUN: &str = "undo statefulset/db --dry-run";
@@ -34,25 +34,21 @@ fn has_snapshots(db: &Database<'_>, count: usize) -> Result<()> {
 /// Refusals change nothing. Afterwards the tenant frees its quota, and Helm goes on.
 pub(super) fn refused_first(db: &mut Database<'_>) -> Result<()> {
     db.deploy_bad("bad1")?;
-    let pod = || db.kubectl("get pod db-0 -o jsonpath={.metadata.uid}");
-    let before: String = pod()?;
+    let pod_uid = || db.kubectl("get pod db-0 -o jsonpath={.metadata.uid}");
+    let before: String = pod_uid()?;
     db.with_quota("--snapshots 3", || {
         [DRY_RUN, UNDO]
             .iter()
             .try_for_each(|line| db.cairn(line, 1, &["4 more snapshots", "quota"]).map(drop))
     })?;
-    let other: String = claim("wal", "")
-        .split_once("---\n")
-        .context("no pod")?
-        .1
-        .replace("\nspec:", "\nspec:\n  nodeSelector: {none: such}");
+    let other: String = pod("wal").replace("\nspec:", "\nspec:\n  nodeSelector: {none: such}");
     std::fs::write(db.cluster.commands().join("other.yaml"), other)?;
     db.kubectl("apply -f other.yaml")?;
     db.cairn(DRY_RUN, 4, &["other pods", ": wal"])?;
     db.kubectl("delete pod wal")?;
     db.cairn("undo statefulset/db", 6, &["nothing was changed", "Helm applies"])?;
     has_snapshots(db, 0)?;
-    ensure!(pod()? == before, "a refused rollback has stopped the pod");
+    ensure!(pod_uid()? == before, "a refused rollback has stopped the pod");
     db.with_quota("--snapshots 4", || db.cairn(UNDO, 0, &[]).map(drop))?;
     db.is_intact()?;
     has_snapshots(db, 2)?;

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::cluster::Cluster;
 use crate::scenarios::installation::NAMESPACE;
 use crate::scenarios::installation::replica_count;
+use crate::scenarios::manifests::class;
 use crate::scenarios::plugin::shell;
 use crate::scenarios::typing::patiently;
 
@@ -55,14 +56,9 @@ impl App<'_> {
     /// A StatefulSet whose pods have a PVC `own` each, and these others.
     fn deploy(&self, version: &str, claims: &[&str], replicas: u32, partition: u32) -> Result<()> {
         // The volume `own` is a placeholder, as in CockroachDB's manifest.
-        let volumes = claims
-            .iter()
-            .chain(&["own"])
-            .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
-        let mounts = claims
-            .iter()
-            .chain(&["own"])
-            .map(|name| json!({"name": name, "mountPath": format!("/data/{name}")}));
+        let names = || claims.iter().chain(&["own"]);
+        let volumes = names().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+        let mounts = names().map(|name| json!({"name": name, "mountPath": format!("/data/{name}")}));
         let script: String =
             format!("for dir in /data/*; do printf {version} >>$dir/starts; sync -f $dir; done; exec sleep 99999");
         let spec: Value = json!({
@@ -98,8 +94,9 @@ impl App<'_> {
         patiently(&noted, || self.cluster.run(&noted)).map(drop)
     }
 
-    fn revert(&self, name: &str, spec: &Value) -> Result<()> {
-        self.apply("cairn.storage/v1alpha1", "VolumeRevert", name, spec)
+    /// Creates one of Cairn's resources.
+    fn request(&self, kind: &str, name: &str, spec: &Value) -> Result<()> {
+        self.apply("cairn.storage/v1alpha1", kind, name, spec)
     }
 
     /// The name of the oldest point.
@@ -117,11 +114,15 @@ fn other_requests(app: &App<'_>) -> Result<()> {
         app.has("db-0", "own", starts)?;
     }
     let spec: Value = json!({"claim": "own-db-0", "snapshot": app.first_point()?, "keepDays": 30});
-    app.revert("mistaken", &spec)?;
+    app.request("VolumeRevert", "mistaken", &spec)?;
     app.until("get volumerevert mistaken -o wide | grep 'uses a PVC'")?;
     app.cairn(UNDO, 4, "VolumeRevert mistaken is about to revert")?;
     app.kubectl("delete volumerevert mistaken")?;
-    app.revert("forgotten", &json!({"claim": "own-db-0", "snapshot": spec["snapshot"]}))?;
+    app.request(
+        "VolumeRevert",
+        "forgotten",
+        &json!({"claim": "own-db-0", "snapshot": spec["snapshot"]}),
+    )?;
     app.cairn(UNDO, 4, "VolumeRevert forgotten is about to revert")?;
     app.kubectl("delete volumerevert forgotten")?;
     app.cluster
@@ -159,7 +160,7 @@ fn canary(app: &App<'_>) -> Result<()> {
     // It keeps the rollback from getting past its first phase.
     app.kubectl(r#"patch pod db-0 -p '{"metadata": {"finalizers": ["test.cairn.storage/hold"]}}'"#)?;
     let spec: Value = json!({"kind": "StatefulSet", "name": "db", "confirmed": true});
-    app.apply("cairn.storage/v1alpha1", "WorkloadRollback", "it", &spec)?;
+    app.request("WorkloadRollback", "it", &spec)?;
     app.until("get statefulset db -o jsonpath={.spec.replicas} | grep -x 0")?;
     app.kubectl(r#"patch workloadrollback it --type=json -p '[{"op": "add", "path": "/metadata/finalizers/-", "value": "test.cairn.storage/hold"}]'"#)?;
     app.kubectl("delete workloadrollback it --wait=false")?;
@@ -191,12 +192,7 @@ fn retained(app: &App<'_>) -> Result<()> {
 
     app.kubectl(r#"patch pvc own-db-0 -p '{"metadata": {"finalizers": ["test.cairn.storage/hold"]}}'"#)?;
     app.kubectl("delete pvc own-db-0 --wait=false")?;
-    app.apply(
-        "cairn.storage/v1alpha1",
-        "VolumeUndelete",
-        "it",
-        &json!({"confirmed": true}),
-    )?;
+    app.request("VolumeUndelete", "it", &json!({"confirmed": true}))?;
     app.until("get volumeundelete it -o wide | grep 'finalizer test.cairn.storage/hold'")?;
     app.kubectl("get pod db-0 | grep Running")?;
     app.kubectl(
@@ -229,7 +225,7 @@ fn intercepted(app: &App<'_>) -> Result<()> {
         ))
     })?;
     app.kubectl("delete pvc brief")?;
-    app.apply("cairn.storage/v1alpha1", "VolumeUndelete", "it", &json!({}))?;
+    app.request("VolumeUndelete", "it", &json!({}))?;
     patiently("it is in the bin", || {
         app.cluster.run(&format!("kubectl cairn bin list | grep {volume}"))
     })?;
@@ -249,10 +245,9 @@ pub(in crate::scenarios) fn prove(cluster: &Cluster) -> Result<()> {
         ("unbinned", "Delete", Some("0")),
     ]
     .map(|(name, policy, retention)| {
-        let mut class: Value = json!({
-            "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": format!("cairn-{name}")},
-            "provisioner": "csi.cairn.storage", "reclaimPolicy": policy, "parameters": {"recoveryPoints": "true", "replicas": count},
-        });
+        let parameters: Value = json!({"recoveryPoints": "true", "replicas": count});
+        let mut class: Value = class(&format!("cairn-{name}"), &parameters);
+        class["reclaimPolicy"] = json!(policy);
         if let Some(retention) = retention {
             class["parameters"]["binRetention"] = json!(retention);
         }

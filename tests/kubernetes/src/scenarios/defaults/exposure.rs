@@ -1,13 +1,12 @@
 //! Metrics, support bundles and engines' certificates, under default settings.
 
 use anyhow::{Result, ensure};
-use cairn_support::{apt, progress};
-use cairn_tests::prometheus::Prometheus;
+use cairn_support::progress;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::scenarios::claims::claim;
 use crate::scenarios::installation::NAMESPACE;
+use crate::scenarios::manifests::claim;
 use crate::scenarios::typing::patiently;
 use crate::scenarios::{alerts, backups, installation, plugin};
 
@@ -38,12 +37,9 @@ subjects: [{kind: User, name: agent}, {kind: User, name: 'system:node:other'}]
 ";
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
-    plugin::install_built(cluster)?;
     let variable: [String; 2] = [("name", "VAULT_TOKEN"), ("value", TOKEN)]
         .map(|(field, text)| format!("cluster.spec.engine.env[0].{field}={text}"));
-    progress::during("helm install", |_| {
-        installation::install(cluster, &["preflight.enabled=false", &variable[0], &variable[1]])
-    })?;
+    installation::set_up(cluster, &["preflight.enabled=false", &variable[0], &variable[1]])?;
     cluster.apply("tenant", &format!("{}---\n{SCHEDULES}", claim(PRIVATE, "")))?;
     cluster.await_fields(&format!("pod/{PRIVATE}"), "{.status.phase}", "Running")?;
     progress::during("the chart's monitors get names over TLS", |_| {
@@ -58,9 +54,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
 }
 
 fn monitors_get_names(cluster: &Cluster) -> Result<()> {
-    let program = apt::of_prometheus("prometheus")?;
-    cluster.within(|| {
-        let prometheus: Prometheus = patiently("Prometheus scrapes all pods", || alerts::start(cluster, &program))?;
+    alerts::with_prometheus(cluster, |prometheus| {
         for series in [
             r#"cairn_volume_info{claim="default/payroll"}"#,
             r#"cairn_snapshot_schedule_due_timestamp_seconds{namespace="default",schedule="payroll-snapshots"}"#,
@@ -76,12 +70,10 @@ fn monitors_get_names(cluster: &Cluster) -> Result<()> {
 }
 
 fn pods_are_marked_for_tls(cluster: &Cluster) -> Result<()> {
+    let path: &str = r"{.items[*].metadata.annotations.cairn\.storage/metrics-scheme}";
     for component in ["engine", "operator", "backup"] {
-        let line: String = format!(
-            r"get pods -n {NAMESPACE} -l app.kubernetes.io/component={component} -o jsonpath={{.items[*].metadata.annotations.cairn\.storage/metrics-scheme}}"
-        );
         patiently("the operator marks the pods", || {
-            let marks: String = cluster.typed(&line)?;
+            let marks: String = cluster.get_component(component, path)?;
             ensure!(
                 marks.trim().split(' ').all(|mark| mark == "https"),
                 "{component} has '{marks}'"
@@ -100,12 +92,9 @@ fn a_pod_gets_no_names(cluster: &Cluster) -> Result<()> {
         ("csi-node", 7411, "cairn_csi_call_duration_seconds"),
         ("csi-controller", 7410, "cairn_csi_call_duration_seconds"),
     ] {
-        let pods: String = format!(
-            "get pods -n {NAMESPACE} -l app.kubernetes.io/component={component} -o jsonpath={{.items[*].status.podIP}}"
-        );
         let fetch: String = format!(
             "for host in {}; do for path in healthz metrics; do wget -qO- http://$host:{port}/$path || exit 1; done; done",
-            cluster.typed(&pods)?
+            cluster.get_component(component, "{.items[*].status.podIP}")?
         );
         let pages: String = backups::shell(cluster, PRIVATE, &fetch)?;
         ensure!(pages.contains(metric), "{component} lacks {metric}");
@@ -119,10 +108,7 @@ fn a_pod_gets_no_names(cluster: &Cluster) -> Result<()> {
 
 fn status_gives_no_certificate(cluster: &Cluster) -> Result<()> {
     cluster.apply("agent", AGENT)?;
-    let first: String = format!(
-        "get pods -n {NAMESPACE} -l app.kubernetes.io/component=engine -o jsonpath={{.items[0].metadata.name}}"
-    );
-    let pod: String = cluster.typed(&first)?;
+    let pod: String = cluster.get_component("engine", "{.items[0].metadata.name}")?;
     let replace = |path: &str| json!([{"op": "replace", "path": path, "value": "other"}]);
     let request: Value = json!([
         {"op": "test", "path": "/status/initContainerStatuses/0/name", "value": "request-certificate"},

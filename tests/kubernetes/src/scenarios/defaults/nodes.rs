@@ -5,7 +5,7 @@ use cairn_support::progress::during;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, DISK_MODEL};
-use crate::scenarios::claims::only_claim;
+use crate::scenarios::manifests::{class, only_claim};
 use crate::scenarios::plugin::{self, shell};
 use crate::scenarios::{directories, installation};
 
@@ -110,9 +110,7 @@ fn renamed_device(cluster: &Cluster) -> Result<()> {
 
 fn encrypted_migration(cluster: &Cluster) -> Result<()> {
     for name in ["old", "new"] {
-        let class: Value = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
-            "provisioner": "csi.cairn.storage", "parameters": {"encrypted": "true"}});
-        cluster.apply(name, &class.to_string())?;
+        cluster.apply(name, &class(name, &json!({"encrypted": "true"})).to_string())?;
     }
     cluster.apply(
         "secret",

@@ -5,27 +5,18 @@ use cairn_support::progress;
 use cairn_tests::s3;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
-use crate::scenarios::claims::{claim, only_claim};
+use crate::cluster::{Cluster, READY_REASON};
 use crate::scenarios::installation::NAMESPACE;
+use crate::scenarios::manifests::{claim, only_claim, snapshot};
 use crate::scenarios::typing::patiently;
-use crate::scenarios::{backups, installation, plugin};
+use crate::scenarios::{backups, installation};
 
 const CLAIMS: [&str; 2] = ["data", "wal"];
 const SCHEDULE: &str = "snapshotschedule/once";
-const READY: &str = r#"{.status.conditions[?(@.type=="Ready")].reason}"#;
-const MANUAL: &str = "apiVersion: snapshot.storage.k8s.io/v1
-kind: VolumeSnapshot
-metadata: {name: manual}
-spec: {volumeSnapshotClassName: cairn, source: {persistentVolumeClaimName: data}}
-";
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
-    plugin::install_built(cluster)?;
-    progress::during("helm install", |_| {
-        installation::install(cluster, &["preflight.enabled=false", "branches.enabled=true"])
-    })?;
+    installation::set_up(cluster, &["preflight.enabled=false", "branches.enabled=true"])?;
     progress::during("data and WAL are taken at one instant", |_| together(cluster))?;
     progress::during("a granted namespace is created again", |_| grant(cluster))?;
     progress::during("the target's Secret is replaced", |_| replace_secret(cluster))?;
@@ -155,11 +146,7 @@ fn grant(cluster: &Cluster) -> Result<()> {
 }
 
 fn replace_secret(cluster: &Cluster) -> Result<()> {
-    let key = || {
-        cluster.typed(&format!(
-            "get secret cairn-backup -n {NAMESPACE} -o jsonpath={{.data.recoveryKey}}"
-        ))
-    };
+    let key = || backups::recovery_key(cluster);
     let before: String = key()?;
     let secret: String = format!(
         "kubectl create secret generic cairn-backup -n {NAMESPACE} --from-literal=AWS_ACCESS_KEY_ID={} --from-literal=AWS_SECRET_ACCESS_KEY={}",
@@ -186,7 +173,7 @@ fn hook(cluster: &Cluster) -> Result<String> {
     let time: String = trigger(cluster)?;
     schedule_backups(cluster, "default", "hooked")?;
     for schedule in [SCHEDULE, "backupschedule/hooked"] {
-        cluster.await_fields(schedule, READY, "Failed")?;
+        cluster.await_fields(schedule, READY_REASON, "Failed")?;
         cluster.shows(&format!("kubectl get {schedule} -o wide"), "hooks.namespaces", 1)?;
     }
     let taken: String = cluster.typed("get volumesnapshots,backups.cairn.storage -o name")?;
@@ -204,7 +191,7 @@ fn salvage(cluster: &Cluster, intact: &str) -> Result<()> {
     let (survivor, others): (&String, &[String]) = nodes.split_last().context("no node")?;
     cluster.wish(SCHEDULE, r#"{"keep": {"latest": 2}}"#)?;
     cluster.inflict(Fault::PowerOff, survivor)?;
-    cluster.apply("manual", MANUAL)?;
+    cluster.apply("manual", &snapshot("manual", "data"))?;
     let lost: String = trigger(cluster)?;
     await_snapshots(cluster, &[(intact, true), (&lost, true)])?;
     cluster.await_fields("volumesnapshot/manual", "{.status.readyToUse}", "true")?;

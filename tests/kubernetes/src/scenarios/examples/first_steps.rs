@@ -10,7 +10,7 @@ use cairn_tests::manual::example::Example;
 use super::{Page, as_printed, await_shop, bind, has_orders, open_shop, unprinted};
 use crate::cluster::faults::Fault;
 use crate::cluster::{CONTROL_PROGRAMS, Cluster, DISK_MODEL};
-use crate::scenarios::claims::only_claim;
+use crate::scenarios::manifests::only_claim;
 use crate::scenarios::typing::patiently;
 
 pub(super) const PAGES: [Page; 5] = [
@@ -35,18 +35,15 @@ fn copy_while_stopped(cluster: &Cluster, from: &str, to: &str) -> Result<()> {
         fs::remove_dir_all(&to)?;
     }
     Tool::new("cp").arg("-a").arg(from).arg(to).ok()?;
-    CONTROL_PROGRAMS
-        .iter()
-        .try_for_each(|program| cluster.inflict(Fault::Start, program))?;
+    cluster.inflict_on_each(Fault::Start, &CONTROL_PROGRAMS)?;
     cluster.typed("get nodes").map(drop)
 }
 
 /// The nodes reboot, since their watches would wait for revisions that etcd no longer has.
 fn restore(cluster: &Cluster, copy: &str) -> Result<()> {
-    let on_all = |fault: Fault| cluster.nodes().iter().try_for_each(|node| cluster.inflict(fault, node));
-    on_all(Fault::PowerOff)?;
+    cluster.inflict_on_each(Fault::PowerOff, &cluster.nodes())?;
     copy_while_stopped(cluster, copy, "etcd")?;
-    on_all(Fault::PowerOn)
+    cluster.inflict_on_each(Fault::PowerOn, &cluster.nodes())
 }
 
 /// All nodes share this machine's filesystem, of which less than the default reserve may be free.

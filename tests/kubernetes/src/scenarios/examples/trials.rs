@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::{bind, has_orders, unprinted};
 use crate::cluster::Cluster;
 use crate::scenarios::backups::shell;
-use crate::scenarios::claims::claim;
 use crate::scenarios::installation;
+use crate::scenarios::manifests::{claim, class};
 
 /// "Encrypt an existing volume", for the PVC `data-web-0`.
 pub(super) fn encrypt(cluster: &Cluster) -> Result<()> {
@@ -24,8 +24,7 @@ pub(super) fn encrypt(cluster: &Cluster) -> Result<()> {
         1,
     )?;
     installation::await_ready(cluster)?;
-    let class: Value = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "encrypted"},
-        "provisioner": "csi.cairn.storage", "parameters": {"encrypted": "true", "sectorSize": "512"}});
+    let class: Value = class("encrypted", &json!({"encrypted": "true", "sectorSize": "512"}));
     cluster.apply("encrypted", &class.to_string())?;
     unprinted(cluster, "kubectl cairn migrate data-web-0 --class encrypted")?;
     cluster.shows("kubectl cairn volume show default/data-web-0", "Encryption:", 1)

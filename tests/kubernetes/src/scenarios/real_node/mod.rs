@@ -11,8 +11,8 @@ use cairn_release::image::{self, ganesha};
 use cairn_support::progress::during;
 use serde_json::{Value, json};
 
-use super::claims::claim;
 use super::installation::NAMESPACE;
+use super::manifests::restored;
 use super::recorders::Recorders;
 use super::report::Report;
 use super::typing::patiently;
@@ -173,14 +173,7 @@ fn snapshot(cluster: &Cluster, name: &str) -> Result<()> {
     let snapshot: Value = json!({"apiVersion": api, "kind": "VolumeSnapshot", "metadata": {"name": name}, "spec": {
         "volumeSnapshotClassName": name, "source": {"persistentVolumeClaimName": format!("data-{MOBILE}")},
     }});
-    cluster.typed_words(&[
-        "exec",
-        MOBILE,
-        "--",
-        "sh",
-        "-c",
-        &format!("echo unflushed >/data/{name}"),
-    ])?;
+    cluster.exec(MOBILE, &format!("echo unflushed >/data/{name}"))?;
     cluster.apply("snapshot", &format!("{class}\n---\n{snapshot}"))?;
     let object: String = format!("volumesnapshot/{name}");
     cluster.await_fields(&object, "{.status.readyToUse}", "true")?;
@@ -190,10 +183,8 @@ fn snapshot(cluster: &Cluster, name: &str) -> Result<()> {
         snapshots.peek().is_some() && snapshots.all(|snapshot| snapshot["frozen"] == true),
         "{listed}"
     );
-    let source: String =
-        format!("  dataSource: {{apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: {name}}}");
     let size: String = cluster.get(&object, "{.status.restoreSize}")?;
-    cluster.apply("restored", &claim(name, &source).replace("64Mi", &size))?;
+    cluster.apply("restored", &restored(name, name).replace("64Mi", &size))?;
     cluster.await_fields(&format!("pod/{name}"), "{.status.phase}", "Running")?;
     let found: String = cluster.typed(&format!("exec {name} -- cat /data/{name}"))?;
     ensure!(found == "unflushed", "the restored file has '{found}'");

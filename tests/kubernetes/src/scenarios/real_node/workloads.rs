@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::NODE;
 use crate::cluster::Cluster;
+use crate::scenarios::manifests::class;
 use crate::scenarios::recorders::Recorders;
 
 /// It has ext4 and three replicas, and leaves the node when that is down.
@@ -24,10 +25,7 @@ pub(super) fn start(cluster: &Cluster) -> Result<Recorders> {
 pub(super) fn start_local(cluster: &Cluster) -> Result<Recorders> {
     let mut objects: Vec<Value> = Vec::new();
     for pool in ["md", "lvm"] {
-        objects.push(json!({
-            "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": pool},
-            "provisioner": "csi.cairn.storage", "parameters": {"pool": pool, "replicas": "1"},
-        }));
+        objects.push(class(pool, &json!({"pool": pool, "replicas": "1"})));
         // Larger than any of the disks below it.
         objects.push(set(pool, &claim(pool, "ReadWriteOnce", "Block", "1100Mi")));
     }
