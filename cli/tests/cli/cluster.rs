@@ -47,33 +47,21 @@ fn init_refuses_engines_of_another_cluster_by_its_name() {
     let (member, other) = (member(), fresh("9"));
     member.state().node.cluster_id = "11111111-2222-3333-4444-555555555555".to_owned();
     let ran = run(&format!("cluster init --engine {},{}", member.address, other.address));
-    assert_eq!(ran.code, 4);
-    assert!(
-        ran.stderr.contains("belongs to cluster 'lab' (11111111-"),
-        "{}",
-        ran.stderr
-    );
+    ran.fails(4, "belongs to cluster 'lab' (11111111-");
     assert!(other.state().inits.is_empty());
 }
 
 #[test]
 fn init_never_guesses_its_members() {
     let ran = run("cluster init");
-    assert_eq!(ran.code, 2);
-    assert!(ran.stderr.contains("name every engine"), "{}", ran.stderr);
+    ran.fails(2, "name every engine");
 }
 
 #[test]
 fn init_needs_every_engine() {
     let fake = fresh("1");
     let ran = run(&format!("cluster init --engine {},127.0.0.1:1", fake.address));
-    assert_eq!(ran.code, 5);
-    assert!(
-        ran.stderr
-            .contains("cannot make a cluster: 127.0.0.1:1: connection refused"),
-        "{}",
-        ran.stderr
-    );
+    ran.fails(5, "cannot make a cluster: 127.0.0.1:1: connection refused");
     assert!(fake.state().inits.is_empty());
 }
 
@@ -81,7 +69,7 @@ fn init_needs_every_engine() {
 fn status_names_what_is_wrong() {
     let fake = member();
     fake.state().cluster.meta_leader.clear();
-    let text = run(&format!("--engine {} cluster status", fake.address)).ok();
+    let text = fake.run("cluster status").ok();
     assert_eq!(
         text,
         "\
@@ -102,7 +90,7 @@ Problems (`cairn runbook ID` says more):
     try: cairn node list
 "
     );
-    let json = run(&format!("--engine {} -o json cluster status", fake.address)).json();
+    let json = fake.run("-o json cluster status").json();
     assert_eq!(json["meta_leader"], serde_json::Value::Null);
     assert_eq!(json["nodes"][2]["problem"], "connection refused");
     assert_eq!(json["nodes"][0]["disks"][0]["free_bytes"], 3u64 << 29);
@@ -111,7 +99,7 @@ Problems (`cairn runbook ID` says more):
 #[test]
 fn disks_are_listed_through_an_engine() {
     let fake = member();
-    let text = run(&format!("--engine {} disk list", fake.address)).ok();
+    let text = fake.run("disk list").ok();
     assert_eq!(
         text,
         "\
@@ -133,9 +121,8 @@ fn add_says_why_the_cluster_does_not_see_a_newcomer() {
         "cluster add {} --timeout 1s --engine {}",
         new.address, old.address
     ));
-    assert_eq!(ran.code, 5);
     let words = "4 joined, and the cluster does not see it within 1s: node-d.invalid:7400 cannot be resolved by node 1";
-    assert!(ran.stderr.contains(words), "{}", ran.stderr);
+    ran.fails(5, words);
 }
 
 #[test]
@@ -153,8 +140,7 @@ fn add_tells_the_newcomer_whom_to_ask() {
     assert!(joins[0].addresses.contains(&"10.0.0.1:7400".to_owned()), "{joins:?}");
     new.state().node.cluster_id = "99999999-2222-3333-4444-555555555555".to_owned();
     let ran = run(&format!("cluster add {} --engine {}", new.address, old.address));
-    assert_eq!(ran.code, 4);
-    assert!(ran.stderr.contains("belongs to another cluster"), "{}", ran.stderr);
+    ran.fails(4, "belongs to another cluster");
 }
 
 #[test]
@@ -168,8 +154,7 @@ fn a_node_is_removed_by_name_and_what_it_had_is_counted() {
         "{text}"
     );
     let ran = remove("nobody");
-    assert_eq!(ran.code, 3, "{}", ran.stderr);
-    assert!(ran.stderr.contains("no node 'nobody'"), "{}", ran.stderr);
+    ran.fails(3, "no node 'nobody'");
 }
 
 #[test]

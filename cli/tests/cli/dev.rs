@@ -3,21 +3,18 @@
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use crate::run::run;
+use crate::run::{run, scratch};
 
-fn scratch() -> tempfile::TempDir {
-    tempfile::tempdir_in(PathBuf::from(env!("CARGO_TARGET_TMPDIR"))).unwrap()
-}
-
-/// A program that stands in for the engine.
-fn stand_in(dir: &Path, script: &str) -> PathBuf {
+/// The arguments of `cairn dev` with a script that stands in for its only engine.
+fn dev_with(dir: &Path, script: &str) -> String {
     let path = dir.join("engine.sh");
     fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
-    path
+    let (dir, port, engine) = (dir.display(), base_port(), path.display());
+    format!("dev --dir {dir} --engines 1 --disk-size 130MiB --base-port {port} --engine-binary {engine}")
 }
 
 /// A base port whose ten ports are free: from below the range that Linux gives to other tests' connections, and never the same twice.
@@ -33,17 +30,9 @@ fn base_port() -> u16 {
 #[test]
 fn an_engine_that_ends_while_it_starts_is_named_with_its_last_words() {
     let dir = scratch();
-    let engine = stand_in(dir.path(), "echo 'io_uring is not permitted' >&2; exit 3");
-    let line = format!(
-        "dev --dir {} --engines 1 --disk-size 130MiB --base-port {} --engine-binary {}",
-        dir.path().display(),
-        base_port(),
-        engine.display()
-    );
-    let ran = run(&line);
-    assert_eq!(ran.code, 1, "{ran:?}");
+    let ran = run(&dev_with(dir.path(), "echo 'io_uring is not permitted' >&2; exit 3"));
     let expected = "engine a ended while it started (exit code 3); its last output was: io_uring is not permitted";
-    assert!(ran.stderr.contains(expected), "{}", ran.stderr);
+    ran.fails(1, expected);
     assert!(!dir.path().join("a/engine.pid").exists());
     assert!(dir.path().join("a/engine.toml").exists());
 }
@@ -51,16 +40,8 @@ fn an_engine_that_ends_while_it_starts_is_named_with_its_last_words() {
 #[test]
 fn engines_that_never_answer_are_stopped_again() {
     let dir = scratch();
-    let engine = stand_in(dir.path(), "exec sleep 1000");
-    let line = format!(
-        "--timeout 1s dev --dir {} --engines 1 --disk-size 130MiB --base-port {} --engine-binary {}",
-        dir.path().display(),
-        base_port(),
-        engine.display()
-    );
-    let ran = run(&line);
-    assert_eq!(ran.code, 5, "{ran:?}");
-    assert!(ran.stderr.contains("engine a is not ready within 1s"), "{}", ran.stderr);
+    let ran = run(&format!("--timeout 1s {}", dev_with(dir.path(), "exec sleep 1000")));
+    ran.fails(5, "engine a is not ready within 1s");
     assert!(!dir.path().join("a/engine.pid").exists(), "the stand-in still runs");
 }
 
@@ -75,12 +56,7 @@ fn a_port_in_use_is_named_before_anything_is_written() {
         dir.path().display()
     );
     let ran = run(&line);
-    assert_eq!(ran.code, 4, "{ran:?}");
-    assert!(
-        ran.stderr.contains(&format!("port {} is in use", base + 1)),
-        "{}",
-        ran.stderr
-    );
+    ran.fails(4, &format!("port {} is in use", base + 1));
     assert!(!dir.path().join("a").exists());
     assert!(!dir.path().join("dev.toml").exists());
 }
@@ -92,7 +68,6 @@ fn a_missing_engine_is_said_with_what_to_build() {
         "dev --dir {} --engine-binary /nonexistent",
         dir.path().join("new").display()
     ));
-    assert_eq!(ran.code, 1);
-    assert!(ran.stderr.contains("'/nonexistent' is not a program"), "{}", ran.stderr);
+    ran.fails(1, "'/nonexistent' is not a program");
     assert!(!dir.path().join("new").exists());
 }

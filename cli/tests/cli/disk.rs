@@ -6,13 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::engines::{member, volume};
-use crate::run::{Ran, run, run_within};
-
-/// A directory on a real file system: `/tmp` may be memory, which knows no direct I/O.
-fn scratch() -> tempfile::TempDir {
-    let target = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
-    tempfile::tempdir_in(target).unwrap()
-}
+use crate::run::{Ran, run, run_within, scratch};
 
 #[test]
 fn format_makes_a_file_that_is_written_from_end_to_end() {
@@ -31,8 +25,7 @@ fn format_makes_a_file_that_is_written_from_end_to_end() {
     assert_eq!(listed["disks"][0]["cluster_id"], serde_json::Value::Null);
 
     let ran = run(&format!("disk format {}", path.display()));
-    assert_eq!(ran.code, 6, "{ran:?}");
-    assert!(ran.stderr.contains("Cairn disk"), "{}", ran.stderr);
+    ran.fails(6, "Cairn disk");
     let again = run(&format!("-o json disk format {} --size 140MiB --force", path.display())).json();
     assert_ne!(again["disk_id"], json["disk_id"]);
     assert_eq!(path.metadata().unwrap().len(), 140 << 20);
@@ -65,9 +58,8 @@ fn format_refuses_what_it_recognises_and_names_it() {
     file.set_len(200 << 20).unwrap();
     file.write_all_at(&[0x53, 0xef], 1080).unwrap();
     let ran = run(&format!("disk format {}", path.display()));
-    assert_eq!(ran.code, 6);
-    assert!(ran.stderr.contains("ext2 file system"), "{}", ran.stderr);
-    assert!(ran.stderr.contains("--force"), "{}", ran.stderr);
+    ran.fails(6, "ext2 file system");
+    ran.fails(6, "--force");
     run(&format!("disk format {} --force", path.display())).ok();
 }
 
@@ -76,24 +68,16 @@ fn format_refuses_sizes_that_cannot_be() {
     let dir = scratch();
     let path = dir.path().join("disk.img");
     let ran = run(&format!("disk format {} --size 32MiB", path.display()));
-    assert_eq!(ran.code, 2);
-    assert!(ran.stderr.contains("the least is 34607104 bytes"), "{}", ran.stderr);
+    ran.fails(2, "the least is 34607104 bytes");
     let ran = run(&format!("disk format {} --size 4000TiB", path.display()));
-    assert_eq!(ran.code, 1);
-    assert!(ran.stderr.contains("4000 TiB are needed for"), "{}", ran.stderr);
+    ran.fails(1, "4000 TiB are needed for");
     let ran = run(&format!("disk format {}", path.display()));
-    assert_eq!(ran.code, 3);
-    assert!(
-        ran.stderr.contains("does not exist\n  try: give --size"),
-        "{}",
-        ran.stderr
-    );
+    ran.fails(3, "does not exist\n  try: give --size");
     let ran = run(&format!(
         "disk format {}/none/disk.img --size 1GiB",
         dir.path().display()
     ));
-    assert_eq!(ran.code, 1);
-    assert!(ran.stderr.contains("its directory"), "{}", ran.stderr);
+    ran.fails(1, "its directory");
     assert!(!path.exists(), "a refusal made the file");
 }
 
@@ -148,17 +132,9 @@ fn replace_finds_the_disks_waits_and_tells_how_far_it_is() {
         (&"disk-1".into(), &"disk-2".into())
     );
     let unknown = run(&format!("disk replace nothing disk-2 {at}"));
-    assert_eq!(unknown.code, 3);
-    assert!(
-        unknown
-            .stderr
-            .contains("the cluster has no disk 'nothing'\n  try: `cairn disk list`"),
-        "{}",
-        unknown.stderr
-    );
+    unknown.fails(3, "the cluster has no disk 'nothing'\n  try: `cairn disk list`");
     let unclear = run(&format!("disk replace disk disk-2 {at}"));
-    assert_eq!(unclear.code, 2);
-    assert!(unclear.stderr.contains("may be any of 3 disks"), "{}", unclear.stderr);
+    unclear.fails(2, "may be any of 3 disks");
 }
 
 #[test]
@@ -169,10 +145,7 @@ fn replace_puts_two_replicas_on_one_node_only_with_force() {
     fake.state().volumes.insert("data".to_owned(), data);
     let line = format!("disk replace disk-1 disk-2 --engine {}", fake.address);
     let ran = run(&line);
-    assert!(
-        ran.code == 6 && ran.stderr.contains("two replicas on node '2'"),
-        "{ran:?}"
-    );
+    ran.fails(6, "two replicas on node '2'");
     assert!(fake.state().replacement.is_none());
     run(&format!("{line} --force")).ok();
     let begun = fake.state().replacement.clone().unwrap();
@@ -229,14 +202,8 @@ fn replace_that_takes_too_long_continues_in_the_background() {
         "disk replace disk-1 disk-2 --wait --timeout 700ms --engine {}",
         fake.address
     ));
-    assert_eq!(ran.code, 5, "{ran:?}");
-    assert!(
-        ran.stderr
-            .contains("data: its new replica is catching up, 40 of 100 entries"),
-        "{}",
-        ran.stderr
-    );
-    assert!(ran.stderr.contains("try: the replacement continues"), "{}", ran.stderr);
+    ran.fails(5, "data: its new replica is catching up, 40 of 100 entries");
+    ran.fails(5, "try: the replacement continues");
 }
 
 #[test]
@@ -299,10 +266,7 @@ fn scrub_shows_every_disk_and_sees_one_through() {
     assert_eq!(begun["disks"][0]["running"]["bytes"], 0);
     assert_eq!(begun["disks"][0]["expected_bytes"], 2 << 20);
     let ran: Ran = run(&format!("disk scrub disk-1 --wait --engine {}", fake.address));
-    assert!(
-        ran.code == 1 && ran.stderr.contains("has 4 KiB that could not be repaired"),
-        "{ran:?}"
-    );
+    ran.fails(1, "has 4 KiB that could not be repaired");
     let seen: String = ran.stdout;
     let row = seen.lines().nth(1).unwrap();
     assert!(row.contains("2 MiB") && row.ends_with("2         1     1"), "{seen}");
@@ -333,8 +297,7 @@ fn scrub_lists_the_disks_whose_engines_answer_and_waits_for_no_other() {
     );
     fake.state().silent_disks.push("disk-1".to_owned());
     let ran = list();
-    assert_eq!(ran.code, 5, "{ran:?}");
-    assert!(ran.stderr.contains("none of 3 disks could be asked"), "{}", ran.stderr);
+    ran.fails(5, "none of 3 disks could be asked");
     let named = run(&format!("disk scrub disk-2 --timeout 500ms --engine {}", fake.address));
     assert_eq!(named.code, 5, "{named:?}");
 }
@@ -347,13 +310,8 @@ fn scrub_that_takes_too_long_continues_in_the_background() {
         "disk scrub disk-1 --wait --timeout 700ms --engine {}",
         fake.address
     ));
-    assert_eq!(ran.code, 5, "{ran:?}");
-    assert!(
-        ran.stderr.contains("is being scrubbed but not within"),
-        "{}",
-        ran.stderr
-    );
-    assert!(ran.stderr.contains("try: the scrub continues"), "{}", ran.stderr);
+    ran.fails(5, "is being scrubbed but not within");
+    ran.fails(5, "try: the scrub continues");
     for (line, words) in [
         ("disk scrub --wait", "<DISK>"),
         ("disk scrub disk-1 --stop --rate 1MiB", "cannot be used with"),

@@ -9,15 +9,6 @@ use crate::fake::{Fake, State};
 pub(crate) fn node(name: &str) -> NodeInfo {
     let disk = Disk {
         reported_condition: DiskCondition::Ok.into(),
-        bin_bytes: 0,
-        regions_in_state: 0,
-        crowded_volumes: Vec::new(),
-        grown_to_bytes: 0,
-        filesystem_bytes: 0,
-        removed: false,
-        health: None,
-        expected_disk_id: String::new(),
-        regions: 0,
         disk_id: format!("disk-{name}"),
         node_id: format!("node-{name}"),
         path: format!("/disks/{name}.img"),
@@ -28,6 +19,7 @@ pub(crate) fn node(name: &str) -> NodeInfo {
         state: "ok".to_owned(),
         replicas: 1,
         pool: "default".to_owned(),
+        ..Disk::default()
     };
     NodeInfo {
         node_id: format!("node-{name}"),
@@ -120,9 +112,6 @@ pub(crate) fn volume(name: &str, size_bytes: u64, replicas: u32) -> Volume {
 /// A fake that belongs to a cluster of three, of which the third does not answer.
 pub(crate) fn member() -> Fake {
     let cluster = ClusterStatus {
-        deleted_with_losses: Vec::new(),
-        former_nodes: Vec::new(),
-        leaving_disk_ids: Vec::new(),
         cluster_id: "11111111-2222-3333-4444-555555555555".to_owned(),
         cluster_name: "lab".to_owned(),
         meta_leader: "1".to_owned(),
@@ -131,8 +120,7 @@ pub(crate) fn member() -> Fake {
             status(spec("2"), true),
             status(spec("3"), false),
         ],
-        volumes: Vec::new(),
-        replacements: Vec::new(),
+        ..ClusterStatus::default()
     };
     Fake::start(State {
         node: node("1"),

@@ -14,6 +14,8 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
+use crate::run::{Ran, run};
+
 /// What the fake knows, and how it is to behave.
 #[derive(Default)]
 pub(crate) struct State {
@@ -80,6 +82,11 @@ impl Fake {
         }
     }
 
+    /// Runs `cairn` against this engine.
+    pub(crate) fn run(&self, line: &str) -> Ran {
+        run(&format!("--engine {} {line}", self.address))
+    }
+
     /// Its state, to look at or to change.
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
@@ -130,9 +137,6 @@ impl Control for Service {
         let request = request.into_inner();
         state.node.cluster_id = request.cluster_id.clone();
         state.cluster = ClusterStatus {
-            deleted_with_losses: Vec::new(),
-            former_nodes: Vec::new(),
-            leaving_disk_ids: Vec::new(),
             cluster_id: request.cluster_id.clone(),
             cluster_name: request.cluster_name.clone(),
             meta_leader: request.nodes[0].name.clone(),
@@ -141,8 +145,7 @@ impl Control for Service {
                 .iter()
                 .map(|spec| crate::engines::status(spec.clone(), true))
                 .collect(),
-            volumes: Vec::new(),
-            replacements: Vec::new(),
+            ..ClusterStatus::default()
         };
         state.inits.push(request);
         Ok(Response::new(InitClusterReply {}))

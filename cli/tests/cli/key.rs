@@ -3,31 +3,28 @@
 use cairn_api::control::{EngineMasterKeys, KeyServiceStatus, KeyStatus, MasterKeyUse};
 
 use crate::engines::member;
-use crate::run::run;
 
 #[test]
 fn an_encrypted_volume_is_shown_with_its_master_key() {
     let fake = member();
-    let engine = format!("--engine {}", fake.address);
-    let shown = run(&format!(
-        "{engine} volume create secret --size 1GiB --encrypted --key-name tenant-7"
-    ))
-    .ok();
+    let shown = fake
+        .run("volume create secret --size 1GiB --encrypted --key-name tenant-7")
+        .ok();
     assert!(
         shown.contains("Encryption:   aes-256-xts\nMaster key:   tenant-7 version 1 (file)\n"),
         "{shown}"
     );
-    run(&format!("{engine} volume create open --size 1GiB")).ok();
-    assert!(!run(&format!("{engine} volume show open")).ok().contains("Master key"));
+    fake.run("volume create open --size 1GiB").ok();
+    assert!(!fake.run("volume show open").ok().contains("Master key"));
     assert_eq!(
-        run(&format!("{engine} volume list")).ok(),
+        fake.run("volume list").ok(),
         "\
 VOLUME   SIZE  REPLICAS  STATE  HEALTH   LEADER  ATTACHED TO  LIMITS  MASTER KEY
 open    1 GiB         3  ready  healthy  1       -            -       -
 secret  1 GiB         3  ready  healthy  1       -            -       tenant-7 version 1 (file)
 "
     );
-    let json = run(&format!("{engine} -o json volume show secret")).json();
+    let json = fake.run("-o json volume show secret").json();
     let expected = serde_json::json!({
         "cipher": "aes-256-xts", "service": "file", "key_name": "tenant-7", "key_version": 1, "erased": false,
     });
@@ -37,42 +34,32 @@ secret  1 GiB         3  ready  healthy  1       -            -       tenant-7 v
 #[test]
 fn rewrapping_does_what_is_left_and_says_what_it_did() {
     let fake = member();
-    let engine = format!("--engine {}", fake.address);
-    assert_eq!(
-        run(&format!("{engine} volume rewrap --all")).ok(),
-        "No volume is encrypted.\n"
-    );
+    assert_eq!(fake.run("volume rewrap --all").ok(), "No volume is encrypted.\n");
     for name in ["a", "b"] {
-        run(&format!("{engine} volume create {name} --size 1GiB --encrypted")).ok();
+        fake.run(&format!("volume create {name} --size 1GiB --encrypted")).ok();
     }
-    run(&format!("{engine} volume create open --size 1GiB")).ok();
+    fake.run("volume create open --size 1GiB").ok();
     fake.state().master_version = 2;
-    run(&format!("{engine} volume rewrap b")).ok();
+    fake.run("volume rewrap b").ok();
     assert_eq!(
-        run(&format!("{engine} volume rewrap --all")).ok(),
+        fake.run("volume rewrap --all").ok(),
         "\
 VOLUME  MASTER KEY             REWRAPPED
 a       main version 2 (file)  now
 b       main version 2 (file)  was already
 "
     );
-    let json = run(&format!("{engine} -o json volume rewrap --all")).json();
+    let json = fake.run("-o json volume rewrap --all").json();
     assert_eq!(json["volumes"][0]["changed"], false);
-    let refused = run(&format!("{engine} volume rewrap open"));
-    assert_eq!(refused.code, 1);
-    assert!(
-        refused.stderr.contains("there is nothing to rewrap"),
-        "{}",
-        refused.stderr
-    );
-    assert_eq!(run(&format!("{engine} volume rewrap none")).code, 3);
+    let refused = fake.run("volume rewrap open");
+    refused.fails(1, "there is nothing to rewrap");
+    assert_eq!(fake.run("volume rewrap none").code, 3);
 }
 
 #[test]
 fn rewrapping_waits_until_every_engine_knows_the_new_master_key_and_takes_kept_snapshots_along() {
     let fake = member();
-    let engine = format!("--engine {}", fake.address);
-    run(&format!("{engine} volume create gone --size 1GiB --encrypted")).ok();
+    fake.run("volume create gone --size 1GiB --encrypted").ok();
     let key = |version| MasterKeyUse {
         service: "file".to_owned(),
         key_name: "main".to_owned(),
@@ -91,12 +78,11 @@ fn rewrapping_waits_until_every_engine_knows_the_new_master_key_and_takes_kept_s
         kept_volumes: vec!["gone".to_owned()],
         ..KeyStatus::default()
     };
-    let refused = run(&format!("{engine} volume rewrap --all"));
-    assert_eq!(refused.code, 1, "{}", refused.stderr);
+    let refused = fake.run("volume rewrap --all");
     let words = "engine a does not know version 2 of master key 'main' yet";
-    assert!(refused.stderr.contains(words), "{}", refused.stderr);
+    refused.fails(1, words);
     fake.state().keys.keys = vec![key(2)];
-    let shown = run(&format!("{engine} volume rewrap --all")).ok();
+    let shown = fake.run("volume rewrap --all").ok();
     assert_eq!(
         shown.matches("gone").count(),
         2,
@@ -107,7 +93,7 @@ fn rewrapping_waits_until_every_engine_knows_the_new_master_key_and_takes_kept_s
 #[test]
 fn the_keys_are_shown_with_what_depends_on_them() {
     let fake = member();
-    let status = || run(&format!("--engine {} key status", fake.address)).ok();
+    let status = || fake.run("key status").ok();
     fake.state().keys.engine = "a".to_owned();
     assert_eq!(
         status(),
@@ -153,6 +139,6 @@ main        file           2        3  current
 main        file           -        0  its mode is 0644
 "
     );
-    let json = run(&format!("--engine {} -o json key status", fake.address)).json();
+    let json = fake.run("-o json key status").json();
     assert_eq!(json["keys"][2]["version"], serde_json::Value::Null);
 }

@@ -21,11 +21,25 @@ impl Ran {
         self.stdout
     }
 
+    /// Asserts the exit code, and that stderr contains `words`.
+    #[track_caller]
+    pub(crate) fn fails(&self, code: i32, words: &str) {
+        assert!(
+            self.code == code && self.stderr.contains(words),
+            "expected {code} and {words:?}: {self:?}"
+        );
+    }
+
     /// Stdout of a run that succeeded, as JSON.
     pub(crate) fn json(self) -> Value {
         let text = self.ok();
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
     }
+}
+
+/// A directory on a real file system: `/tmp` may be memory, which knows no direct I/O.
+pub(crate) fn scratch() -> tempfile::TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
 /// A command that knows nothing of the environment's engines.

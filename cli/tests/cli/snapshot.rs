@@ -8,20 +8,19 @@ use crate::run::run;
 
 fn with_volume() -> Fake {
     let fake = member();
-    run(&format!("--engine {} volume create data --size 10GiB", fake.address)).ok();
+    fake.run("volume create data --size 10GiB").ok();
     fake
 }
 
 #[test]
 fn a_snapshot_is_waited_for_shown_listed_and_deleted() {
     let fake = with_volume();
-    let cairn = |line: &str| run(&format!("--engine {} {line}", fake.address));
     assert_eq!(
-        cairn("snapshot list").ok(),
+        fake.run("snapshot list").ok(),
         "No snapshots yet: `cairn snapshot create VOLUME --name NAME` makes one.\n"
     );
     fake.state().polls_until_ready = 3;
-    let made = cairn("snapshot create data --name monday").ok();
+    let made = fake.run("snapshot create data --name monday").ok();
     assert_eq!(
         made,
         "\
@@ -36,16 +35,19 @@ Export:     data@monday
 Frozen:     no
 "
     );
-    assert_eq!(cairn("snapshot create data --name monday").code, 4);
-    assert_eq!(cairn("snapshot create data --name monday --keep-existing").stdout, made);
+    assert_eq!(fake.run("snapshot create data --name monday").code, 4);
     assert_eq!(
-        cairn("snapshot list data").ok(),
+        fake.run("snapshot create data --name monday --keep-existing").stdout,
+        made
+    );
+    assert_eq!(
+        fake.run("snapshot list data").ok(),
         "\
 VOLUME  SNAPSHOT  STATE  CREATED                 SIZE   KEPT  EXCLUSIVE
 data    monday    ready  2000-02-29 12:34:56Z  10 GiB  8 KiB      4 KiB
 "
     );
-    let shown = cairn("-o json snapshot show data monday").json();
+    let shown = fake.run("-o json snapshot show data monday").json();
     let expected = json!({
         "volume": "data", "name": "monday", "snapshot_id": 3, "state": "ready", "created_unix_s": 951_827_696,
         "size_bytes": 10_u64 << 30, "index": 99, "kept_bytes": 8192, "exclusive_bytes": 4096, "export": "data@monday",
@@ -54,7 +56,7 @@ data    monday    ready  2000-02-29 12:34:56Z  10 GiB  8 KiB      4 KiB
     });
     assert_eq!(shown, expected);
     assert_eq!(
-        cairn("snapshot delete data@monday").ok(),
+        fake.run("snapshot delete data@monday").ok(),
         "Deleted snapshot monday of volume data. This cannot be undone.\n"
     );
     assert!(fake.state().snapshots.is_empty());
@@ -69,7 +71,7 @@ fn what_is_not_there_is_said_with_where_to_look() {
         "snapshot show data sunday",
         "snapshot delete data sunday",
     ] {
-        let ran = run(&format!("--engine {} {line}", fake.address));
+        let ran = fake.run(line);
         let text = &ran.stderr;
         assert_eq!(ran.code, 3, "{text}");
         assert!(
@@ -82,28 +84,25 @@ fn what_is_not_there_is_said_with_where_to_look() {
 #[test]
 fn a_volume_with_snapshots_needs_a_word_more_to_be_deleted() {
     let fake = with_volume();
-    let cairn = |line: &str| run(&format!("--engine {} {line}", fake.address));
-    cairn("snapshot create data --name monday").ok();
-    let refused = cairn("volume delete data");
-    assert_eq!(refused.code, 6, "{refused:?}");
-    assert!(refused.stderr.contains("--snapshots"), "{refused:?}");
-    cairn("volume delete data --snapshots").ok();
+    fake.run("snapshot create data --name monday").ok();
+    let refused = fake.run("volume delete data");
+    refused.fails(6, "--snapshots");
+    fake.run("volume delete data --snapshots").ok();
 }
 
 #[test]
 fn what_changed_is_a_table_or_rows_for_programs() {
     let fake = with_volume();
-    let cairn = |line: &str| run(&format!("--engine {} {line}", fake.address));
-    cairn("snapshot create data --name monday").ok();
+    fake.run("snapshot create data --name monday").ok();
     assert_eq!(
-        cairn("snapshot diff data monday").ok(),
+        fake.run("snapshot diff data monday").ok(),
         "\
 \x20OFFSET  LENGTH  KIND
       0  12 KiB  data
 1048576   4 KiB  zero
 "
     );
-    let diff = cairn("-o json snapshot diff data monday").json();
+    let diff = fake.run("-o json snapshot diff data monday").json();
     let expected = json!({
         "volume": "data", "from": null, "to": "monday", "size_bytes": 10_u64 << 30,
         "extents": [
@@ -113,34 +112,30 @@ fn what_changed_is_a_table_or_rows_for_programs() {
     });
     assert_eq!(diff, expected);
     assert_eq!(
-        cairn("snapshot diff data sunday monday").ok(),
+        fake.run("snapshot diff data sunday monday").ok(),
         "Nothing changed from snapshot sunday to monday of volume data.\n"
     );
-    assert_eq!(cairn("snapshot diff data sunday").code, 3);
+    assert_eq!(fake.run("snapshot diff data sunday").code, 3);
 }
 
 #[test]
 fn several_volumes_are_taken_together_or_not_at_all() {
     let fake = with_volume();
-    let cairn = |line: &str| run(&format!("--engine {} {line}", fake.address));
-    cairn("volume create journal --size 1GiB").ok();
+    fake.run("volume create journal --size 1GiB").ok();
     assert_eq!(
-        cairn("snapshot create data journal --name both").ok(),
+        fake.run("snapshot create data journal --name both").ok(),
         "\
 VOLUME   SNAPSHOT  STATE  CREATED                 SIZE   KEPT  EXCLUSIVE
 data     both      ready  2000-02-29 12:34:56Z  10 GiB  8 KiB      4 KiB
 journal  both      ready  2000-02-29 12:34:56Z   1 GiB  8 KiB      4 KiB
 "
     );
-    let listed = cairn("-o json snapshot list").json();
+    let listed = fake.run("-o json snapshot list").json();
     assert_eq!(listed["snapshots"][0]["together_id"], 3);
-    let refused = cairn("snapshot create data none --name all");
-    assert!(
-        refused.code == 3 && refused.stderr.contains("no volume 'none'"),
-        "{refused:?}"
-    );
-    assert_eq!(cairn("snapshot create --name all").code, 2, "no volume at all");
-    assert_eq!(cairn("snapshot create data").code, 2, "no name");
+    let refused = fake.run("snapshot create data none --name all");
+    refused.fails(3, "no volume 'none'");
+    assert_eq!(fake.run("snapshot create --name all").code, 2, "no volume at all");
+    assert_eq!(fake.run("snapshot create data").code, 2, "no name");
 }
 
 #[test]
@@ -154,9 +149,5 @@ fn a_snapshot_that_is_deleted_before_it_is_ready_is_an_error() {
         .for_each(|snapshot| snapshot.set_state(cairn_api::control::SnapshotState::Deleting));
     fake.state().polls_until_ready = u32::MAX;
     let ran = run(&line);
-    assert!(
-        ran.code == 1 && ran.stderr.contains("it was deleted meanwhile"),
-        "{}",
-        ran.stderr
-    );
+    ran.fails(1, "it was deleted meanwhile");
 }

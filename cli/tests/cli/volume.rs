@@ -10,7 +10,7 @@ use crate::run::{run, run_within};
 fn create_waits_until_the_volume_is_ready_and_shows_it() {
     let fake = member();
     fake.state().polls_until_ready = 3;
-    let text = run(&format!("--engine {} volume create data --size 10GiB", fake.address)).ok();
+    let text = fake.run("volume create data --size 10GiB").ok();
     assert_eq!(fake.state().polls_until_ready, 0);
     assert_eq!(
         text,
@@ -38,7 +38,7 @@ REPLICA  NODE  ROLE      TERM  APPLIED  LAG  ALLOCATED  DISK    STATE
 #[test]
 fn a_name_in_use_is_a_conflict_also_with_an_engine_that_ignores_request_ids() {
     let fake = member();
-    let create = |size| run(&format!("--engine {} volume create data --size {size}", fake.address));
+    let create = |size| fake.run(&format!("volume create data --size {size}"));
     create("1GiB").ok();
     assert_eq!(create("1GiB").code, 4);
     fake.state().not_now = 1;
@@ -61,34 +61,28 @@ fn a_name_in_use_is_a_conflict_also_with_an_engine_that_ignores_request_ids() {
 fn a_request_is_repeated_if_the_leader_dies_while_it_is_forwarded() {
     let fake = member();
     fake.state().creation_errors = vec![tonic::Code::Unknown];
-    run(&format!("--engine {} volume create data --size 1GiB", fake.address)).ok();
+    fake.run("volume create data --size 1GiB").ok();
     assert!(fake.state().volumes.contains_key("data"));
 }
 
 #[test]
 fn a_deletion_whose_reply_is_lost_succeeds_and_a_second_one_finds_nothing() {
     let fake = member();
-    let cairn = |line: &str| run(&format!("--engine {} {line}", fake.address));
-    cairn("volume create data --size 1GiB").ok();
-    cairn("snapshot create data --name monday").ok();
+    fake.run("volume create data --size 1GiB").ok();
+    fake.run("snapshot create data --name monday").ok();
     fake.state().loses_deletion_replies = true;
     for line in ["snapshot delete data@monday", "volume delete data"] {
-        assert_eq!([cairn(line).code, cairn(line).code], [0, 3], "{line}");
+        assert_eq!([fake.run(line).code, fake.run(line).code], [0, 3], "{line}");
     }
 }
 
 #[test]
 fn a_volume_with_its_own_limit_is_not_kept_for_one_without() {
     let fake = member();
-    let create = |flags: &str| {
-        run(&format!(
-            "--engine {} volume create data --size 1GiB {flags}",
-            fake.address
-        ))
-    };
+    let create = |flags: &str| fake.run(&format!("volume create data --size 1GiB {flags}"));
     create("--iops 500 --bandwidth none --keep-existing").ok();
     let ran = create("--iops none --keep-existing");
-    assert!(ran.code == 4 && ran.stderr.contains("iops 'none'"), "{ran:?}");
+    ran.fails(4, "iops 'none'");
     assert_eq!(create("--bandwidth none --keep-existing").code, 0);
     fake.state().volumes.get_mut("data").unwrap().iops_explicit = Some(false);
     assert_eq!(
@@ -101,7 +95,7 @@ fn a_volume_with_its_own_limit_is_not_kept_for_one_without() {
 #[test]
 fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for() {
     let fake = member();
-    let volume = |rest: &str| run(&format!("--engine {} volume {rest}", fake.address));
+    let volume = |rest: &str| fake.run(&format!("volume {rest}"));
     volume("create data --size 8GiB").ok();
     let text = volume("clone data@nightly copy").ok();
     assert!(text.contains("Size:         8 GiB\n"), "{text}");
@@ -113,13 +107,7 @@ fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for(
         "{list}"
     );
     let ran = volume("clone data@nightly copy --keep-existing --wait --timeout 700ms");
-    assert_eq!(ran.code, 5);
-    assert!(
-        ran.stderr
-            .contains("is ready but not flattened within 700ms: 2 GiB of 8 GiB are copied"),
-        "{}",
-        ran.stderr
-    );
+    ran.fails(5, "is ready but not flattened within 700ms: 2 GiB of 8 GiB are copied");
     if let Some(origin) = &mut fake.state().volumes.get_mut("copy").unwrap().origin {
         origin.whole = true;
     }
@@ -138,8 +126,7 @@ fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for(
     );
     for (source, words) in [("data@", "'data@' names no volume"), ("@s", "'@s' names no volume")] {
         let ran = volume(&format!("clone {source} other"));
-        assert_eq!(ran.code, 2, "{ran:?}");
-        assert!(ran.stderr.contains(words), "{}", ran.stderr);
+        ran.fails(2, words);
     }
     assert_eq!(volume("clone nothing other").code, 3);
 }
@@ -148,32 +135,23 @@ fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for(
 fn create_that_is_not_ready_in_time_says_what_is_missing() {
     let fake = member();
     fake.state().polls_until_ready = u32::MAX;
-    let ran = run(&format!(
-        "--engine {} volume create data --size 1GiB --no-wait",
-        fake.address
-    ));
+    let ran = fake.run("volume create data --size 1GiB --no-wait");
     assert_eq!(ran.code, 0, "{ran:?}");
     let mut state = fake.state();
     let unmade = &mut state.volumes.get_mut("data").unwrap().replicas[2];
     (unmade.created, unmade.node) = (false, "c".to_owned());
     drop(state);
-    let ran = run(&format!(
-        "--engine {} --timeout 700ms volume create data --size 1GiB --keep-existing",
-        fake.address
-    ));
-    assert_eq!(ran.code, 5);
-    assert!(
-        ran.stderr
-            .contains("accepted but not ready within 700ms: 2 of 3 replicas are created, waiting for node c"),
-        "{}",
-        ran.stderr
+    let ran = fake.run("--timeout 700ms volume create data --size 1GiB --keep-existing");
+    ran.fails(
+        5,
+        "accepted but not ready within 700ms: 2 of 3 replicas are created, waiting for node c",
     );
 }
 
 #[test]
 fn limits_are_set_changed_one_by_one_and_lifted() {
     let fake = member();
-    let volume = |rest: &str| run(&format!("--engine {} volume {rest}", fake.address));
+    let volume = |rest: &str| fake.run(&format!("volume {rest}"));
     let created = volume("create v --size 1GiB --iops 1000").ok();
     assert!(
         created.contains("Limits:       1000 IOPS, bursts of 100 ms\n"),
@@ -204,8 +182,7 @@ fn limits_are_set_changed_one_by_one_and_lifted() {
         ("create w --size 1GiB --bandwidth 2000TiB", "1 MiB to 1 TiB"),
     ] {
         let ran = volume(rest);
-        assert_eq!(ran.code, 2, "{rest}: {ran:?}");
-        assert!(ran.stderr.contains(words), "{rest}: {}", ran.stderr);
+        ran.fails(2, words);
     }
 }
 
@@ -213,7 +190,7 @@ fn limits_are_set_changed_one_by_one_and_lifted() {
 fn resize_waits_until_the_leader_serves_the_size() {
     let fake = member();
     fake.state().volumes = [("v".to_owned(), volume("v", 1 << 30, 3))].into();
-    let resize = |rest: &str| run(&format!("--engine {} volume resize {rest}", fake.address));
+    let resize = |rest: &str| fake.run(&format!("volume resize {rest}"));
     fake.state().polls_until_ready = u32::MAX;
     let ran = resize("v --size 2GiB --no-wait");
     assert!(
@@ -221,13 +198,7 @@ fn resize_waits_until_the_leader_serves_the_size() {
             .contains("Size:         2 GiB, of which 1 GiB are available so far\n")
     );
     let ran = resize("v --size 2GiB --timeout 900ms");
-    assert_eq!(ran.code, 5);
-    assert!(
-        ran.stderr
-            .contains("accepted but not served within 900ms: 1 GiB of 2 GiB are served"),
-        "{}",
-        ran.stderr
-    );
+    ran.fails(5, "accepted but not served within 900ms: 1 GiB of 2 GiB are served");
     fake.state().polls_until_ready = 2;
     assert!(resize("v --size 2GiB").ok().contains("Size:         2 GiB\n"));
     assert_eq!(fake.state().polls_until_ready, 0);
@@ -237,8 +208,7 @@ fn resize_waits_until_the_leader_serves_the_size() {
         ("w --size 1GiB", 3, "there is no volume 'w'"),
     ] {
         let ran = resize(rest);
-        assert_eq!(ran.code, code, "{rest}: {ran:?}");
-        assert!(ran.stderr.contains(words), "{rest}: {}", ran.stderr);
+        ran.fails(code, words);
     }
 }
 
@@ -246,7 +216,7 @@ fn resize_waits_until_the_leader_serves_the_size() {
 fn a_namesake_is_not_deleted_by_an_engine_that_ignores_ids() {
     let fake = member();
     fake.state().volumes = [("v".to_owned(), volume("v", 1 << 30, 1))].into();
-    let ran = run(&format!("--engine {} volume delete v --id 999", fake.address));
+    let ran = fake.run("volume delete v --id 999");
     assert_eq!(ran.code, 4, "{ran:?}");
     assert!(fake.state().volumes.contains_key("v"));
 }
@@ -255,12 +225,11 @@ fn a_namesake_is_not_deleted_by_an_engine_that_ignores_ids() {
 fn replicas_waits_until_they_are_there() {
     let fake = member();
     fake.state().volumes = [("v".to_owned(), volume("v", 1 << 30, 1))].into();
-    let replicas = |rest: &str| run(&format!("--engine {} volume replicas {rest}", fake.address));
+    let replicas = |rest: &str| fake.run(&format!("volume replicas {rest}"));
     fake.state().polls_until_ready = u32::MAX;
     let ran = replicas("v --count 3 --timeout 900ms");
-    assert_eq!(ran.code, 5);
     let words = "accepted but not reached within 900ms: 2 replicas are being built";
-    assert!(ran.stderr.contains(words), "{}", ran.stderr);
+    ran.fails(5, words);
     fake.state().polls_until_ready = 2;
     replicas("v --count 3").ok();
     assert_eq!(fake.state().polls_until_ready, 0);
@@ -271,7 +240,7 @@ fn replicas_waits_until_they_are_there() {
 #[test]
 fn list_as_table_and_as_json() {
     let fake = member();
-    let list = |format| run(&format!("--engine {} -o {format} volume list", fake.address));
+    let list = |format| fake.run(&format!("-o {format} volume list"));
     assert_eq!(
         list("table").ok(),
         "No volumes yet: `cairn volume create NAME --size 10GiB` makes one.\n"
@@ -299,7 +268,7 @@ fn show_as_json_has_the_documented_fields() {
     let mut half = volume("v", 1 << 30, 3);
     half.replicas[2].status = None;
     fake.state().volumes = [("v".to_owned(), half)].into();
-    let json = run(&format!("--engine {} -o json volume show v", fake.address)).json();
+    let json = fake.run("-o json volume show v").json();
     let expected = serde_json::json!({
         "name": "v", "volume_id": 7, "size_bytes": 1u64 << 30, "served_bytes": 1u64 << 30,
         "limits": {"iops": null, "bytes_per_s": null, "burst_ms": 100}, "pool": null, "state": "ready", "health": "healthy", "leader": "1",
@@ -332,11 +301,11 @@ fn show_tells_of_a_replica_that_takes_anothers_place() {
     (status.role, status.applied) = ("learner".to_owned(), 40);
     swapped.joining.push(newcomer);
     fake.state().volumes = [("v".to_owned(), swapped)].into();
-    let text = run(&format!("--engine {} volume show v", fake.address)).ok();
+    let text = fake.run("volume show v").ok();
     let row = text.lines().find(|line| line.contains("disk-4")).unwrap();
     let words: Vec<&str> = row.split_whitespace().collect();
     assert_eq!(words[..6], ["20", "2", "learner", "3", "40", "60"], "{text}");
-    let list = run(&format!("--engine {} volume list", fake.address)).ok();
+    let list = fake.run("volume list").ok();
     assert!(list.contains("3  ready"), "a newcomer is not counted yet: {list}");
 }
 
@@ -344,14 +313,8 @@ fn show_tells_of_a_replica_that_takes_anothers_place() {
 fn what_is_not_there_exits_with_3() {
     let fake = member();
     for line in ["volume show v", "volume delete v", "volume detach v", "volume export v"] {
-        let ran = run(&format!("--engine {} {line}", fake.address));
-        assert_eq!(ran.code, 3, "{line}: {ran:?}");
-        assert!(
-            ran.stderr
-                .contains("there is no volume 'v'\n  try: `cairn volume list`"),
-            "{line}: {}",
-            ran.stderr
-        );
+        let ran = fake.run(line);
+        ran.fails(3, "there is no volume 'v'\n  try: `cairn volume list`");
     }
 }
 
@@ -361,14 +324,14 @@ fn delete_of_an_attached_volume_needs_force() {
     let mut attached = volume("v", 1 << 30, 3);
     attached.attached_to = "2".to_owned();
     fake.state().volumes = [("v".to_owned(), attached)].into();
-    let ran = run(&format!("--engine {} volume delete v", fake.address));
+    let ran = fake.run("volume delete v");
     assert_eq!(ran.code, 6);
     assert_eq!(
         ran.stderr,
         "error: cannot delete volume 'v': it is attached to node 2\n  \
          try: disconnect its clients and `cairn volume detach v`, or delete it with --force\n"
     );
-    let text = run(&format!("--engine {} volume delete v --force", fake.address)).ok();
+    let text = fake.run("volume delete v --force").ok();
     assert_eq!(text, "Deleted volume v. This cannot be undone.\n");
     assert!(fake.state().volumes.is_empty());
 }
@@ -377,7 +340,7 @@ fn delete_of_an_attached_volume_needs_force() {
 fn detach_tells_the_epoch() {
     let fake = member();
     fake.state().volumes = [("v".to_owned(), volume("v", 1 << 30, 3))].into();
-    let json = run(&format!("--engine {} -o json volume detach v", fake.address)).json();
+    let json = fake.run("-o json volume detach v").json();
     assert_eq!(json, serde_json::json!({"name": "v", "epoch": 4}));
 }
 
@@ -387,7 +350,7 @@ fn export_lists_every_door_the_leaders_first() {
     let mut led_by_second = volume("v", 1 << 30, 3);
     led_by_second.leader = "2".to_owned();
     fake.state().volumes = [("v".to_owned(), led_by_second)].into();
-    let text = run(&format!("--engine {} volume export v", fake.address)).ok();
+    let text = fake.run("volume export v").ok();
     assert_eq!(
         text,
         "\
@@ -407,7 +370,7 @@ For a kernel device, name its client, so that no write from an earlier connectio
   nbd-client 10.0.0.2 10809 /dev/nbd0 -name v,client=NAME,generation=N -b 4096 -C 4 -t 30   # as root: a kernel device, for as long as this engine runs
 "
     );
-    let json = run(&format!("--engine {} -o json volume export v", fake.address)).json();
+    let json = fake.run("-o json volume export v").json();
     assert_eq!(json["exports"][0]["uri"], "nbd://10.0.0.2:10809/v");
     assert_eq!(json["exports"][2]["reachable"], false);
 }
@@ -420,7 +383,7 @@ fn export_has_addresses_that_work_where_tls_is_required() {
     let infos = state.cluster.nodes.iter_mut().filter_map(|node| node.info.as_mut());
     infos.for_each(|info| info.nbd_tls = "required".to_owned());
     drop(state);
-    let text = run(&format!("--engine {} volume export v", fake.address)).ok();
+    let text = fake.run("volume export v").ok();
     for part in [
         "nbds://10.0.0.1:10809/v",
         "cairn authority issue volume/v",
@@ -450,18 +413,17 @@ fn engines_are_tried_in_turn_and_a_failure_lists_each_with_its_reason() {
     let ran = run(&format!(
         "--engine 127.0.0.1:1 --engine {mute_address} --timeout 1s volume list"
     ));
-    assert_eq!(ran.code, 5);
     let first = "cannot list volumes: none of 2 engines could: 127.0.0.1:1: connection refused; ";
-    assert!(ran.stderr.contains(first), "{}", ran.stderr);
-    assert!(ran.stderr.contains(&format!("{mute_address}: no ")), "{}", ran.stderr);
-    assert!(ran.stderr.contains("\n  try: start an engine"), "{}", ran.stderr);
+    ran.fails(5, first);
+    ran.fails(5, &format!("{mute_address}: no "));
+    ran.fails(5, "\n  try: start an engine");
 }
 
 #[test]
 fn an_election_is_waited_for_but_not_for_ever() {
     let fake = member();
     fake.state().not_now = 3;
-    run(&format!("--engine {} volume list", fake.address)).ok();
+    fake.run("volume list").ok();
     fake.state().not_now = u32::MAX;
     let ran = run_within(
         Duration::from_secs(3),
