@@ -15,7 +15,7 @@ use crate::scenarios::node_pool::{MACHINES, NodePool, SIZE};
 use crate::scenarios::recorders::Recorders;
 use crate::scenarios::report::Report;
 use crate::scenarios::scale;
-use crate::scenarios::typing::patiently;
+use crate::scenarios::typing::eventually;
 use crate::scenarios::{
     Hardware, NODES, alerts, backups, begin, claims, cloudnative_pg, defaults, directories, drains, end, faults,
     getting_started, image_of, installation, keys, lost_blocks, migration, mistakes, nodes, outage, plugin,
@@ -285,7 +285,7 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
         backups()?;
         progress::during("a claim migrated while it is written", |_| migration::prove(cluster))?;
         // Every later failure would rebuild the hundred volumes, too.
-        patiently("the bin is emptied", || {
+        eventually("the bin is emptied", || {
             plugin::shell(cluster, "kubectl cairn bin empty --yes").ok()
         })?;
     }

@@ -14,7 +14,7 @@ use clap::{Args, Subcommand};
 use crate::cluster::faults::Fault;
 use crate::cluster::machine::shell::{self, Ended};
 use crate::cluster::plan::Node;
-use crate::cluster::{self, Cluster, Wishes, folder, up};
+use crate::cluster::{self, Cluster, ClusterSpec, folder, up};
 use crate::scenarios::{examples, newcomer};
 use crate::{acceptance, e2e, soak};
 
@@ -188,7 +188,7 @@ fn exec(cluster: &Cluster, node: &str, command: &[String]) -> Result<()> {
 }
 
 fn start(dir: PathBuf, up_options: &Up) -> Result<()> {
-    let cluster = up(&Wishes {
+    let cluster = up(&ClusterSpec {
         dir,
         nodes: up_options.nodes,
         has_real_node: up_options.real_node,

@@ -146,7 +146,7 @@ fn make_device(path: &Path, kind: SFlag, number: u64) -> Result<()> {
         .with_context(|| format!("cannot make {}", path.display()))
 }
 
-/// Makes a spare disk: a file that takes room as it is written, and a loop device on it.
+/// Makes a spare disk: a file that takes space as it is written, and a loop device on it.
 pub(crate) fn make_disk(file: &Path, size: u64) -> Result<String> {
     fs::File::create(file)
         .and_then(|file| file.set_len(size))

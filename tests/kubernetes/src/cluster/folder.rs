@@ -8,7 +8,7 @@ use cairn_tests::Tool;
 
 use super::plan::{Disk, NODES_MAX, Node, group_prefix};
 use super::processes::Process;
-use super::{CONTROL_PLANE, Wishes, inside};
+use super::{CONTROL_PLANE, ClusterSpec, inside};
 use super::{devices, groups, loops};
 
 /// Below this folder of a node is what it keeps on its disk, at its paths there.
@@ -49,28 +49,28 @@ pub(crate) fn prepare(dir: &Path) -> Result<PathBuf> {
 }
 
 /// Decides on the nodes and makes their disks.
-pub(crate) fn plan_nodes(dir: &Path, wishes: &Wishes) -> Result<Vec<Node>> {
+pub(crate) fn plan_nodes(dir: &Path, spec: &ClusterSpec) -> Result<Vec<Node>> {
     ensure!(
-        (1..=NODES_MAX).contains(&wishes.nodes),
+        (1..=NODES_MAX).contains(&spec.nodes),
         "a cluster has 1 to {NODES_MAX} nodes"
     );
-    ensure!(wishes.disks <= DISKS_MAX, "a node has at most {DISKS_MAX} spare disks");
+    ensure!(spec.disks <= DISKS_MAX, "a node has at most {DISKS_MAX} spare disks");
     // What is in use now is somebody else's.
     fs::write(dir.join("loops.json"), serde_json::to_vec(&loops::in_use()?)?)?;
-    (1..=wishes.nodes)
+    (1..=spec.nodes)
         .map(|number| {
             let mut node = Node {
                 number,
                 disks: Vec::new(),
                 moves: 0,
-                is_real: wishes.has_real_node && number == wishes.nodes,
+                is_real: spec.has_real_node && number == spec.nodes,
             };
             let files = dir.join(node.name()).join("disks");
             fs::create_dir_all(&files)?;
-            let disks: u8 = if node.is_real { 0 } else { wishes.disks };
+            let disks: u8 = if node.is_real { 0 } else { spec.disks };
             for letter in (b'a'..).take(usize::from(disks)) {
                 let name = format!("sd{}", char::from(letter));
-                let device = devices::make_disk(&files.join(&name), wishes.disk_bytes)?;
+                let device = devices::make_disk(&files.join(&name), spec.disk_bytes)?;
                 node.disks.push(Disk { name, device });
             }
             Ok(node)

@@ -47,7 +47,7 @@ pub(crate) fn remove(prefix: &str) -> Result<()> {
     Ok(())
 }
 
-/// Groups are removed from the bottom up, and their files go by themselves.
+/// Groups are removed from the bottom up, and the kernel removes their files.
 fn remove_tree(group: &Path) -> Result<()> {
     for entry in fs::read_dir(group)? {
         let entry = entry?;

@@ -58,7 +58,7 @@ pub(crate) const READY_REASON: &str = r#"{.status.conditions[?(@.type=="Ready")]
 static SLOWDOWN: AtomicU32 = AtomicU32::new(1);
 
 /// How long to wait for what takes `limit` at most on ordinary nodes.
-pub(crate) fn patience(limit: Duration) -> Duration {
+pub(crate) fn with_slowdown(limit: Duration) -> Duration {
     limit * SLOWDOWN.load(Ordering::Relaxed)
 }
 
@@ -66,14 +66,14 @@ pub(crate) fn patience(limit: Duration) -> Duration {
 pub(crate) fn calmly<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
     let began: Instant = Instant::now();
     let pause = || (began.elapsed() / 8).clamp(Duration::from_secs(1), Duration::from_secs(3));
-    wait::until(what, patience(limit), || {
+    wait::until(what, with_slowdown(limit), || {
         probe().inspect_err(|_| thread::sleep(pause()))
     })
 }
 
 /// What a cluster is to have.
 #[derive(Debug, Clone)]
-pub(crate) struct Wishes {
+pub(crate) struct ClusterSpec {
     /// Its folder, absent or empty.
     pub(crate) dir: PathBuf,
     /// How many nodes.
@@ -97,20 +97,16 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts a cluster of Kubernetes' `programs` and waits until it runs pods. If that fails, what there is of it stays to be looked
     /// at, until [`remove`] is called.
-    pub(crate) fn start(programs: PathBuf, wishes: &Wishes) -> Result<Self> {
-        if wishes.has_real_node {
+    pub(crate) fn start(programs: PathBuf, spec: &ClusterSpec) -> Result<Self> {
+        if spec.has_real_node {
             SLOWDOWN.store(4, Ordering::Relaxed);
         }
         // Who imports them has another working directory; and a wrong name is better told now than when half of the cluster runs.
-        let archives = wishes
-            .images
-            .iter()
-            .map(|path| find(path))
-            .collect::<Result<Vec<_>>>()?;
-        let dir = folder::prepare(&wishes.dir)?;
+        let archives = spec.images.iter().map(|path| find(path)).collect::<Result<Vec<_>>>()?;
+        let dir = folder::prepare(&spec.dir)?;
         let _busy = folder::lock(&dir)?;
         let plan = Plan {
-            nodes: folder::plan_nodes(&dir, wishes)?,
+            nodes: folder::plan_nodes(&dir, spec)?,
             dir,
             programs,
         };

@@ -19,14 +19,14 @@ use cairn_support::{progress, target_dir};
 use cairn_tests::Tool;
 use clap::Args;
 
-use crate::cluster::{Cluster, Wishes, images};
+use crate::cluster::{Cluster, ClusterSpec, images};
 use crate::scenarios::{end, image_of, installation, shared_filesystem};
 use results::Results;
 use specs::Outcome;
 
 const NODES: u8 = 3;
 const DISKS: u8 = 1;
-/// They take room as they are written.
+/// They take space as they are written.
 const DISK_BYTES: u64 = 64 << 30;
 /// What a spec's name says that must have the cluster to itself.
 const ALONE: [&str; 2] = ["[Serial]", "[Disruptive]"];
@@ -297,7 +297,7 @@ fn ready_cluster(dir: &Path, suites: &Path, options: &Options) -> Result<Cluster
     }
     let cluster = crate::cluster::up_from(
         Origin::Modules,
-        &Wishes {
+        &ClusterSpec {
             dir: dir.to_owned(),
             nodes: NODES,
             has_real_node: false,

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use cairn_tests::Tool;
 use serde::{Deserialize, Serialize};
 
-/// How long one spec may take. The suite's own patience ends long before.
+/// How long one spec may take. The suite's own timeouts end long before.
 const TIME_MAX: Duration = Duration::from_secs(1200);
 
 /// How a spec ended.

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::installation::{NAMESPACE, chart};
 use super::plugin::shell;
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 
 /// Of one claim: a schedule that works, one whose class does not exist, and backups to a port of the worker's own pod, where nothing listens.
@@ -113,12 +113,12 @@ fn start(cluster: &Cluster, program: &std::path::Path) -> Result<Prometheus> {
 /// Runs `work` in the cluster's network, with a Prometheus that is started for the pods as they are now.
 pub(super) fn with_prometheus(cluster: &Cluster, work: impl FnOnce(&Prometheus) -> Result<()> + Send) -> Result<()> {
     let program = apt::of_prometheus("prometheus")?;
-    cluster.within(|| work(&patiently("Prometheus scrapes all pods", || start(cluster, &program))?))
+    cluster.within(|| work(&eventually("Prometheus scrapes all pods", || start(cluster, &program))?))
 }
 
 /// Repeats `fault` until the alert fires.
 fn provoke(prometheus: &Prometheus, id: &str, fault: impl Fn() -> Result<()>) -> Result<()> {
-    patiently(&format!("the alert {id} fires"), || {
+    eventually(&format!("the alert {id} fires"), || {
         fault()?;
         let firing: BTreeSet<String> = prometheus.alerts("firing", "3s")?;
         ensure!(firing.contains(id), "{firing:?} do");
@@ -135,7 +135,7 @@ pub(crate) fn await_firing(cluster: &Cluster, id: &str) -> Result<()> {
 pub(crate) fn prove(cluster: &Cluster, meanwhile: impl FnOnce() -> Result<()> + Send) -> Result<()> {
     with_prometheus(cluster, |prometheus| {
         let fire = |expected: &[&str]| {
-            patiently(&format!("these alerts fire: {expected:?}"), || {
+            eventually(&format!("these alerts fire: {expected:?}"), || {
                 // Those on engines have a test of their own.
                 let mut firing: BTreeSet<String> = prometheus.alerts("firing", "3s")?;
                 firing.retain(|id| id.starts_with("Backup") || id.starts_with("Snapshots"));
@@ -154,7 +154,7 @@ pub(crate) fn prove(cluster: &Cluster, meanwhile: impl FnOnce() -> Result<()> + 
             "SnapshotsOverdue",
         ])?;
         // Longer than the schedules' period. One snapshot that a busy machine takes late is rightly overdue.
-        patiently("only the schedule without a class is overdue", || {
+        eventually("only the schedule without a class is overdue", || {
             let late: Vec<Value> =
                 prometheus.query(r#"max_over_time(ALERTS{alertname="CairnSnapshotsOverdue"}[70s])"#)?;
             let is_classless =

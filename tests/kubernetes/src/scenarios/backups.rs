@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::installation::NAMESPACE;
 use super::manifests::{claims, pod, restored};
-use super::typing::patiently;
+use super::typing::eventually;
 use super::{restores, volumes};
 use crate::cluster::{Cluster, READY_REASON};
 
@@ -109,7 +109,7 @@ pub(super) fn target(name: &str, url: &str) -> Value {
 
 /// Waits until Kubernetes has no volume, and the engines keep no snapshot of one.
 fn await_nothing(cluster: &Cluster) -> Result<()> {
-    patiently("all volumes and snapshots are gone", || {
+    eventually("all volumes and snapshots are gone", || {
         let left: String = cluster.typed("get persistentvolumes,volumesnapshotcontents -o name")?;
         let snapshots: Value = volumes::cairn(cluster, "snapshot list")?;
         ensure!(
@@ -168,7 +168,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
 fn delete_target(cluster: &Cluster) -> Result<Vec<String>> {
     cluster.delete("target")?;
     cluster.typed(&format!("delete secret cairn-backup -n {NAMESPACE} --ignore-not-found"))?;
-    patiently("the target's key is retired", || {
+    eventually("the target's key is retired", || {
         let entries: String = cluster.typed(&format!("get {TARGETS} -n {NAMESPACE} -o jsonpath={{.data}}"))?;
         let entries: Map<String, Value> = serde_json::from_str(&entries)?;
         ensure!(entries.keys().all(|name| name.starts_with("retired-")), "it is in use");
@@ -182,7 +182,7 @@ fn outlive_the_recovery_key(cluster: &Cluster, url: &str) -> Result<()> {
     let left: String = format!("snapshots-of-{}", delete_target(cluster)?.remove(0));
     let patch: Value = json!({"data": {&left: ""}});
     cluster.typed(&format!("patch {TARGETS} -n {NAMESPACE} --type=merge --patch {patch}"))?;
-    patiently("the deletion of its snapshots is tried again", || {
+    eventually("the deletion of its snapshots is tried again", || {
         let entries: String = cluster.typed(&format!("get {TARGETS} -n {NAMESPACE} -o jsonpath={{.data}}"))?;
         ensure!(!entries.contains(&left), "{left} is still there");
         Ok(())

@@ -4,7 +4,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::manifests::pod;
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 
 fn grant(cluster: &Cluster, namespace: &str, spec: &Value) -> Result<()> {
@@ -57,11 +57,11 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         cluster.run("kubectl apply -n staging -f pod.yaml")?;
     }
     for (name, word) in expected {
-        patiently(&format!("{name} holds '{word}'"), || {
+        eventually(&format!("{name} holds '{word}'"), || {
             cluster.typed(&format!("exec -n staging {name} -- grep -x {word} /data/word"))
         })?;
     }
-    patiently("the imports are gone", || {
+    eventually("the imports are gone", || {
         cluster.run(
             "! { kubectl get volumesnapshotcontents,volumesnapshots -A; kubectl cairn snapshot list; } | grep branch-",
         )

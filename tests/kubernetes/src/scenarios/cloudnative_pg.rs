@@ -11,7 +11,7 @@ use cairn_tests::manual::example::{self, Example};
 use serde_json::{Value, json};
 
 use super::installation;
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::{Cluster, images};
 
 const INSTANCES: [&str; 2] = ["pg-1", "pg-2"];
@@ -107,7 +107,7 @@ fn await_healthy(cluster: &Cluster, namespace: &str) -> Result<()> {
 fn has_orders(cluster: &Cluster, namespace: &str, count: u32) -> Result<()> {
     let everywhere = |count: u32| {
         INSTANCES.iter().try_for_each(|pod| {
-            patiently(&format!("{namespace}/{pod} has {count} orders"), || {
+            eventually(&format!("{namespace}/{pod} has {count} orders"), || {
                 let line: String =
                     format!("kubectl exec -n {namespace} {pod} -c postgres -- psql -Atc 'select count(*) from orders'");
                 let found: String = cluster.run(&line)?;

@@ -98,9 +98,9 @@ fn refuse_settings(cluster: &Cluster) -> Result<()> {
         (json!({"labels": {"no key": "a"}}), "is invalid"),
         (json!({"env": secret}), "CreateContainerConfigError"),
     ] {
-        cluster.wish("storagecluster/cairn", &json!({"engine": engine}).to_string())?;
+        cluster.patch_spec("storagecluster/cairn", &json!({"engine": engine}).to_string())?;
         cluster.shows(status, words, 1)?;
-        cluster.wish("storagecluster/cairn", r#"{"engine":{"labels":null,"env":null}}"#)?;
+        cluster.patch_spec("storagecluster/cairn", r#"{"engine":{"labels":null,"env":null}}"#)?;
         installation::await_ready(cluster)?;
     }
     ensure!(containers(cluster)? == before, "an engine was restarted");
@@ -109,10 +109,10 @@ fn refuse_settings(cluster: &Cluster) -> Result<()> {
 
 fn grow(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
     let before: String = containers(cluster)?;
-    cluster.wish(POOL, r#"{"directory":{"size":"90%"}}"#)?;
+    cluster.patch_spec(POOL, r#"{"directory":{"size":"90%"}}"#)?;
     cluster.await_fields(POOL, CLAIMED, "DirectoryRefused")?;
     let stall_ms: u64 = recorders.stall_ms(|| {
-        cluster.wish(POOL, r#"{"directory":{"size":"12Gi"}}"#)?;
+        cluster.patch_spec(POOL, r#"{"directory":{"size":"12Gi"}}"#)?;
         cluster.shows("kubectl cairn disk list", " 12 GiB ", NODES.into())?;
         cluster.await_fields(POOL, CLAIMED, "AllClaimed")
     })?;
@@ -123,7 +123,7 @@ fn grow(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
 
 fn upgrade(cluster: &Cluster) -> Result<()> {
     let engine = json!({"engine": {"logFormat": "json", "overcommitPercent": 100, "scrubRateMiB": 0, "labels": {"team": "storage"}}});
-    cluster.wish("storagecluster/cairn", &engine.to_string())?;
+    cluster.patch_spec("storagecluster/cairn", &engine.to_string())?;
     upkeep::upgrade(cluster)?;
     installation::await_plugins(cluster)?;
     cluster.shows("helm get manifest cairn -n cairn-system", "SnapshotClass\n", 2)?;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::installation::{self, NAMESPACE};
 use super::node_pool::NodePool;
 use super::recorders::Recorders;
-use super::typing::patiently;
+use super::typing::eventually;
 use super::{alerts, faults, nodes, shutdown};
 use crate::cluster::faults::Fault;
 use crate::cluster::{Cluster, READY_STATUS};
@@ -68,7 +68,7 @@ fn keep_pending_guard(cluster: &Cluster, node: &str) -> Result<()> {
         "containers": [{"name": "guard", "image": "missing", "imagePullPolicy": "Never"}],
     }});
     cluster.apply("pending", &pod.to_string())?;
-    patiently("its eviction is refused", || {
+    eventually("its eviction is refused", || {
         let drain = nodes::drain(cluster, node, "10s");
         let said: String = drain
             .args(["--pod-selector=test=pending", "--dry-run=server"])
@@ -108,14 +108,14 @@ fn drain_dead(pool: &mut NodePool<'_>, node: &str) -> Result<()> {
     cluster.await_output("the guard is ready", &line, "True")?;
     cluster.inflict(Fault::PowerOff, node)?;
     cluster.await_output("the guard is not ready", &line, "False")?;
-    patiently("the dead node is drained", || {
+    eventually("the dead node is drained", || {
         nodes::drain(cluster, node, "20s")
             .arg("--skip-wait-for-delete-timeout=1")
             .ok()
     })?;
     cluster.typed(&format!("delete node {node}"))?;
     pool.nodes.retain(|own| own != node);
-    patiently("its replicas are rebuilt", || {
+    eventually("its replicas are rebuilt", || {
         let is_left: bool = pool.replicas()?.iter().flatten().any(|own| own == node);
         ensure!(!is_left, "some are not");
         Ok(())

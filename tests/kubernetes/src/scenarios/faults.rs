@@ -103,8 +103,8 @@ pub(crate) fn all_is_well(cluster: &Cluster) -> Result<()> {
     all_is_well_within(cluster, TIMEOUT)
 }
 
-pub(crate) fn all_is_well_within(cluster: &Cluster, patience: Duration) -> Result<()> {
-    calmly("every volume is healthy", patience, || {
+pub(crate) fn all_is_well_within(cluster: &Cluster, timeout: Duration) -> Result<()> {
+    calmly("every volume is healthy", timeout, || {
         let ill = volumes::ill(cluster)?;
         ensure!(ill.is_empty(), "{}", ill.join(", "));
         Ok(())

@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::backups::{holds, shell};
 use super::installation::NAMESPACE;
 use super::manifests::claims;
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 
 const SCHEDULES: &str = "apiVersion: cairn.storage/v1alpha1
@@ -38,12 +38,12 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         "exit code 1",
         1,
     )?;
-    patiently("the second hook has run", || holds(cluster, "tables", "busy"))?;
+    eventually("the second hook has run", || holds(cluster, "tables", "busy"))?;
     cluster.await_fields("volumesnapshots,backups.cairn.storage", "{.items}", "[]")?;
     shell(cluster, "tables", "rm /tmp/fail")?;
     cluster.await_fields("backups.cairn.storage", "{.items[*].spec.claim}", "tables")?;
     cluster.await_fields("volumesnapshots", "{.items[0].status.readyToUse}", "true")?;
-    patiently("the first hook hangs", || {
+    eventually("the first hook hangs", || {
         shell(
             cluster,
             "tables",
@@ -54,7 +54,7 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     cluster.typed(&format!(
         "delete pods -n {NAMESPACE} -l app.kubernetes.io/component=operator --grace-period=1"
     ))?;
-    patiently("the next operator runs the second hook", || {
+    eventually("the next operator runs the second hook", || {
         holds(cluster, "tables", "busy")
     })?;
     cluster.await_fields("pod/tables", r"{.metadata.labels.cairn\.storage/hook-pending}", "")

@@ -8,7 +8,7 @@ use cairn_support::{progress, root};
 use cairn_tests::manual::{GETTING_STARTED, UNINSTALL, UPGRADE};
 
 use super::plugin;
-use super::typing::{calmly, patiently};
+use super::typing::{calmly, eventually};
 use crate::cluster::{Cluster, DISK_MODEL, READY_STATUS};
 
 pub(crate) const NAMESPACE: &str = "cairn-system";
@@ -131,7 +131,7 @@ pub(crate) fn roll_back(cluster: &Cluster) -> Result<()> {
 
 /// Waits until exactly so many engines have an image with this tag.
 pub(crate) fn await_tag(cluster: &Cluster, tag: &str, engines: usize) -> Result<()> {
-    patiently(&format!("{engines} engines have the tag {tag}"), || {
+    eventually(&format!("{engines} engines have the tag {tag}"), || {
         let images: String = cluster.get_component("engine", "{.items[*].spec.containers[0].image}")?;
         let new = images.split_whitespace().filter(|image| image.ends_with(tag));
         ensure!(new.count() == engines, "they are {images}");
@@ -142,7 +142,7 @@ pub(crate) fn await_tag(cluster: &Cluster, tag: &str, engines: usize) -> Result<
 /// Waits until all node plugins are as the chart has them now.
 pub(crate) fn await_plugins(cluster: &Cluster) -> Result<()> {
     let line: String = format!("rollout status daemonset/cairn-csi-node -n {NAMESPACE} --timeout=30s");
-    patiently("all node plugins are new", || cluster.ask(&line)).map(drop)
+    eventually("all node plugins are new", || cluster.ask(&line)).map(drop)
 }
 
 /// Removes the release. What it must leave is looked at when it is installed again.
@@ -177,7 +177,7 @@ pub(crate) fn tell_what_is_wrong(cluster: &Cluster) {
     }
 }
 
-/// Waits until the StorageCluster says that all is as it was wished for last: each upgrade reached every engine.
+/// Waits until the StorageCluster says that its latest spec is in effect: each upgrade reached every engine.
 pub(crate) fn await_ready(cluster: &Cluster) -> Result<()> {
     calmly(
         "the storage cluster is ready, and its engines up to date",

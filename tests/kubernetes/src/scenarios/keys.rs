@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use super::faults::settle;
 use super::installation::{self, NAMESPACE};
 use super::recorders::{Recorders, uptime_ms};
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -22,7 +22,7 @@ fn keys(cluster: &Cluster) -> Result<BTreeSet<String>> {
 
 /// Neither the API server nor another node has an engine's key.
 pub(crate) fn prove_private(cluster: &Cluster) -> Result<()> {
-    patiently("the Secret of all engines' keys is gone", || {
+    eventually("the Secret of all engines' keys is gone", || {
         let secrets: String = cluster.typed(&format!("get secrets -n {NAMESPACE} -o name"))?;
         ensure!(!secrets.contains("cairn-engines"), "there are {secrets}");
         Ok(())
@@ -46,7 +46,7 @@ pub(crate) fn prove_private(cluster: &Cluster) -> Result<()> {
 pub(crate) fn reissue(cluster: &Cluster) -> Result<()> {
     let line: String = format!("annotate pods -n {NAMESPACE} -l {ENGINES} cairn.storage/certificate.pem-");
     cluster.typed(&line)?;
-    patiently("every running engine has a certificate again", || {
+    eventually("every running engine has a certificate again", || {
         let path: &str = r"jsonpath={range .items[*]}{.metadata.annotations.cairn\.storage/certificate\.pem}|{end}";
         let running: &str = "--field-selector=status.phase=Running";
         let all: String = cluster.typed_words(&["get", "pods", "-n", NAMESPACE, "-l", ENGINES, running, "-o", path])?;
@@ -77,7 +77,7 @@ pub(crate) fn prove_reboot(cluster: &Cluster, recorders: &Recorders) -> Result<(
     settle(cluster, recorders)?;
     ensure!(keys(cluster)? == before, "a key has changed without a certificate");
     cluster.scale("operator", 2)?;
-    patiently("every node has a new key", || {
+    eventually("every node has a new key", || {
         ensure!(keys(cluster)?.is_disjoint(&before), "one has the old one");
         Ok(())
     })?;

@@ -9,7 +9,7 @@ use cairn_tests::command::Ran;
 use serde_json::Value;
 
 use super::plugin::{self, shell};
-use super::typing::patiently;
+use super::typing::eventually;
 use super::volumes::cairn;
 use super::{backups, installation};
 use crate::cluster::Cluster;
@@ -42,13 +42,13 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     let volume: String = cluster.get("pvc/rotting", "{.spec.volumeName}")?;
     let shown: Value = cairn(cluster, &format!("volume show {volume}"))?;
     let field = |name: &str| shown["replicas"][0][name].as_str().context("it has no replica");
-    patiently("the block is on the disk", || corrupt(cluster, field("node")?))?;
+    eventually("the block is on the disk", || corrupt(cluster, field("node")?))?;
     let scrub: String = format!("kubectl cairn disk scrub {} --rate 1GiB --wait", field("disk_id")?);
     let scrubbed: Ran = shell(cluster, &scrub).run()?;
     ensure!(scrubbed.code == Some(1), "{}", scrubbed.text());
 
     await_event(cluster, "BlocksLost")?;
-    patiently("the dashboard lists the range", || {
+    eventually("the dashboard lists the range", || {
         let browser: Tool = cluster.tool("/bin/sh".as_ref())?.args(["-ec", BROWSE]);
         let page: String = browser
             .env("PATH", plugin::path(cluster))
@@ -85,7 +85,7 @@ fn diagnose_objects(cluster: &Cluster) -> Result<()> {
 
 fn await_event(cluster: &Cluster, reason: &str) -> Result<()> {
     let selector: String = format!("involvedObject.kind=PersistentVolumeClaim,reason={reason}");
-    let events: String = patiently(&format!("the PVC has the event {reason}"), || {
+    let events: String = eventually(&format!("the PVC has the event {reason}"), || {
         let events: String = cluster.typed_words(&["get", "events", "--field-selector", &selector])?;
         ensure!(events.contains("rotting"), "{events}");
         Ok(events)

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 
 use super::plugin::shell;
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 
 /// A `kubectl` that kills its caller when neither the old claim nor the new one exists.
@@ -17,7 +17,7 @@ fn refuses_blind_copy(cluster: &Cluster) -> Result<()> {
     let label = |label: &str| cluster.typed_words(&["label", "--overwrite", "namespace", "default", label]);
     let line: &str = "kubectl cairn migrate data-mover-0 --dry-run";
     let is_refused = |line: &str, words: &str| {
-        patiently(&format!("`{line}` is refused"), || {
+        eventually(&format!("`{line}` is refused"), || {
             let said: String = shell(cluster, line).run()?.text();
             ensure!(said.contains(words), "{said}");
             Ok(())
@@ -30,7 +30,7 @@ fn refuses_blind_copy(cluster: &Cluster) -> Result<()> {
     label("pod-security.kubernetes.io/enforce=restricted")?;
     is_refused(&unprivileged, "violates PodSecurity")?;
     label("pod-security.kubernetes.io/enforce-")?;
-    patiently("the migration is admitted", || shell(cluster, line).ok()).map(drop)
+    eventually("the migration is admitted", || shell(cluster, line).ok()).map(drop)
 }
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {

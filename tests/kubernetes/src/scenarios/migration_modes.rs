@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::manifests::class;
 use super::plugin::shell;
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 
 /// Appends numbers to a file. It notes the last one when it is evicted, and fails after a start if any is missing.
@@ -75,7 +75,7 @@ fn migrate(cluster: &Cluster, node: &str, mode: Mode, path: &str) -> Result<()> 
     let name: &str = mode.name();
     let (pod, claim): (&str, &str) = (&format!("{name}-0"), &format!("data-{name}-0"));
     let in_pod = |script: &str| {
-        patiently("the pod runs", || cluster.typed_words(&["exec", pod, "--", "true"]))?;
+        eventually("the pod runs", || cluster.typed_words(&["exec", pod, "--", "true"]))?;
         cluster.typed_words(&["exec", pod, "--", "sh", "-ec", script])
     };
     let (fill, look, class, check): (&str, &str, &str, &str) = match mode {

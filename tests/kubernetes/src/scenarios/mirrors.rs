@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::recorders::SINGLE;
-use super::typing::patiently;
+use super::typing::eventually;
 use super::volumes::cairn;
 use crate::cluster::Cluster;
 
@@ -33,25 +33,25 @@ pub(crate) fn fill(cluster: &Cluster) -> Result<u64> {
         cluster,
         "dd if=/dev/urandom of=/data/deleted bs=1M count=32 conv=fsync && fallocate -l 195M /data/first",
     )?;
-    let before: u64 = patiently("its space is known", || allocated_bytes(cluster))?;
+    let before: u64 = eventually("its space is known", || allocated_bytes(cluster))?;
     shell(cluster, "rm /data/deleted && sync")?;
     Ok(before)
 }
 
 /// After [`fill`] it grows to its class's limit, and what was deleted goes back to the pool.
-pub(crate) fn await_room(cluster: &Cluster, before: u64) -> Result<()> {
+pub(crate) fn await_growth(cluster: &Cluster, before: u64) -> Result<()> {
     cluster.await_fields(CLAIM, "{.spec.resources.requests.storage}", "512Mi")?;
-    patiently("the filesystem is larger", || {
+    eventually("the filesystem is larger", || {
         shell(cluster, "test $(($(stat -f -c '%b * %S' /data) >> 20)) -gt 400")
     })?;
-    patiently("the deleted file's space is back", || {
+    eventually("the deleted file's space is back", || {
         let now: u64 = allocated_bytes(cluster)?;
         ensure!(now + (4 << 20) < before, "{before} bytes became {now}");
         Ok(())
     })
 }
 
-/// An attributes class moves it to [`POOL`], whose only disk is on `node`; a wish of its mirror limits it.
+/// An attributes class moves it to [`POOL`], whose only disk is on `node`; its mirror's spec limits it.
 pub(crate) fn move_to(cluster: &Cluster, node: &str) -> Result<()> {
     let class: Value = json!({
         "apiVersion": "storage.k8s.io/v1",
@@ -61,9 +61,9 @@ pub(crate) fn move_to(cluster: &Cluster, node: &str) -> Result<()> {
         "parameters": {"pool": POOL},
     });
     cluster.apply("attributes", &class.to_string())?;
-    cluster.wish(CLAIM, &json!({"volumeAttributesClassName": POOL}).to_string())?;
+    cluster.patch_spec(CLAIM, &json!({"volumeAttributesClassName": POOL}).to_string())?;
     let mirror = format!("volumes.cairn.storage/{}", volume(cluster)?);
-    cluster.wish(&mirror, r#"{"iops":5000}"#)?;
+    cluster.patch_spec(&mirror, r#"{"iops":5000}"#)?;
     let path: &str = "{.status.pool} {.status.replicas[*].node} {.status.iops} {.status.orphanedSince}{.status.health}";
     cluster.await_fields(&mirror, path, &format!("{POOL} {node} 5000 healthy"))
 }
@@ -74,7 +74,7 @@ pub(crate) fn orphan(cluster: &Cluster) -> Result<()> {
     let mirror = format!("volumes.cairn.storage/{name}");
     let objects: String = format!("statefulset/single {CLAIM} pv/{name} {mirror}");
     cluster.typed(&format!("delete --ignore-not-found {objects}"))?;
-    patiently("its mirror is back, and calls it an orphan", || {
+    eventually("its mirror is back, and calls it an orphan", || {
         ensure!(
             !cluster.get(&mirror, "{.status.orphanedSince}")?.is_empty(),
             "it does not"
@@ -86,7 +86,7 @@ pub(crate) fn orphan(cluster: &Cluster) -> Result<()> {
         "{.status.claim} {.status.health}",
         "default/data-single-0 healthy",
     )?;
-    let orphans: Value = patiently("orphans are listed", || cairn(cluster, "volume list --orphaned"))?;
+    let orphans: Value = eventually("orphans are listed", || cairn(cluster, "volume list --orphaned"))?;
     ensure!(
         orphans["volumes"][0]["name"] == name && orphans["volumes"][1].is_null(),
         "the orphans are {orphans}"

@@ -97,10 +97,10 @@ pub(crate) fn make(cluster: &Cluster, number: usize, meanwhile: Meanwhile<'_>) -
     let Some((_, wrong, right)) = FIELDS.get(number) else {
         return OTHERS[number - FIELDS.len()].1(cluster, meanwhile);
     };
-    cluster.wish("storagecluster/cairn", wrong)?;
+    cluster.patch_spec("storagecluster/cairn", wrong)?;
     sleep(UNNOTICED);
     let result = meanwhile();
-    cluster.wish("storagecluster/cairn", right)?;
+    cluster.patch_spec("storagecluster/cairn", right)?;
     result
 }
 

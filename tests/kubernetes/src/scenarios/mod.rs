@@ -61,7 +61,7 @@ use anyhow::Result;
 use cairn_release::image::{self, Profile};
 use cairn_support::{progress, target_dir};
 
-use crate::cluster::{Cluster, Wishes, folder};
+use crate::cluster::{Cluster, ClusterSpec, folder};
 
 /// Spare disks of each node, and the size of each.
 const DISKS: u8 = 1;
@@ -90,7 +90,7 @@ pub(crate) fn image_of(profile: Profile, named: Option<&Path>) -> Result<PathBuf
 
 /// Starts a cluster whose nodes have these images.
 pub(crate) fn begin(dir: &Path, nodes: u8, hardware: Hardware, images: Vec<PathBuf>) -> Result<Cluster> {
-    crate::cluster::up(&Wishes {
+    crate::cluster::up(&ClusterSpec {
         dir: dir.to_owned(),
         nodes,
         has_real_node: hardware == Hardware::RealNode,

@@ -16,7 +16,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::plugin::shell;
-use super::typing::patiently;
+use super::typing::eventually;
 use super::{Hardware, begin};
 use crate::cluster::Cluster;
 use crate::cluster::plan::CONTROL;
@@ -45,7 +45,7 @@ pub(crate) fn run(dir: &Path, release: &Folder) -> Result<()> {
 fn publish(cluster: &Cluster, release: &Folder, registry: &str, trusted: &Path) -> Result<()> {
     let dir: TempDir = tempfile::tempdir()?;
     let copy: Folder = chart::retarget(release, registry, dir.path())?;
-    patiently("the registry takes it", || {
+    eventually("the registry takes it", || {
         cluster
             .tool(&push::script())?
             .env("SSL_CERT_FILE", trusted)
@@ -104,7 +104,7 @@ fn install(cluster: &Cluster, release: &Folder, registry: &str, trusted: &Path) 
     let begun = Instant::now();
     let notes: String = shell(cluster, &command).env("SSL_CERT_FILE", trusted).ok()?.stdout;
     shell(cluster, &block(&notes, "kubectl apply")?).ok()?;
-    patiently("the pod of the notes has written and read", || {
+    eventually("the pod of the notes has written and read", || {
         shell(cluster, "kubectl logs writer | grep UTC").ok()
     })?;
     println!(

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::typing::patiently;
+use super::typing::eventually;
 use super::{faults, nodes, volumes};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
@@ -92,7 +92,7 @@ impl<'a> NodePool<'a> {
 
     /// Drains a node that leaves for good. When the drain ends, nothing may be left there.
     pub(super) fn drain(&self, node: &str) -> Result<()> {
-        patiently(&format!("{node} is drained"), || {
+        eventually(&format!("{node} is drained"), || {
             nodes::drain(self.cluster, node, "60s").ok()
         })?;
         let is_empty: bool = self.replicas()?.iter().flatten().all(|own| own != node);
@@ -102,7 +102,7 @@ impl<'a> NodePool<'a> {
 
     /// For each volume, the nodes of its replicas.
     pub(super) fn replicas(&self) -> Result<Vec<Vec<String>>> {
-        let listed: Value = patiently("volumes are listed", || volumes::cairn(self.cluster, "volume list"))?;
+        let listed: Value = eventually("volumes are listed", || volumes::cairn(self.cluster, "volume list"))?;
         let nodes = |volume: &Value| -> Option<Vec<String>> {
             let replicas = volume["replicas"].as_array()?.iter();
             replicas.map(|own| own["node"].as_str().map(str::to_owned)).collect()
@@ -123,7 +123,7 @@ impl<'a> NodePool<'a> {
 
     /// Waits until none of the nodes has replicas.
     pub(super) fn await_emptied(&self, nodes: &[String]) -> Result<()> {
-        patiently(&format!("none of {nodes:?} has replicas"), || {
+        eventually(&format!("none of {nodes:?} has replicas"), || {
             let kept: Vec<String> = self.kept(nodes)?;
             ensure!(kept.is_empty(), "{kept:?} have");
             Ok(())
@@ -132,7 +132,7 @@ impl<'a> NodePool<'a> {
 
     /// Waits until no volume has more than one replica on the nodes, and returns a node with such a replica.
     pub(super) fn await_last_replica(&self, nodes: &[String]) -> Result<String> {
-        patiently(&format!("{nodes:?} have one replica of each volume"), || {
+        eventually(&format!("{nodes:?} have one replica of each volume"), || {
             let mut volumes: Vec<Vec<String>> = self.replicas()?;
             volumes.retain(|own| own.len() >= SIZE);
             volumes

@@ -8,7 +8,7 @@ use cairn_tests::{Tool, wait};
 use super::faults::{all_is_well, node_of, settle, takes_pods};
 use super::installation::NAMESPACE;
 use super::recorders::Recorders;
-use super::typing::{calmly, patiently};
+use super::typing::{calmly, eventually};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -57,7 +57,7 @@ pub(crate) fn drain_two(cluster: &Cluster, recorders: &Recorders) -> Result<()> 
         super::volumes::majority(cluster)
     })?;
     end_guard(cluster, second)?;
-    patiently("the first node is drained", || drain(cluster, first, "180s").ok())?;
+    eventually("the first node is drained", || drain(cluster, first, "180s").ok())?;
     let refused = drain(cluster, second, REFUSAL_S).run()?;
     let words = refused.text();
     ensure!(
@@ -66,7 +66,7 @@ pub(crate) fn drain_two(cluster: &Cluster, recorders: &Recorders) -> Result<()> 
     );
     recorders.await_all()?;
     cluster.kubectl().args(["uncordon", first]).ok()?;
-    patiently("the second node is drained", || drain(cluster, second, "180s").ok())?;
+    eventually("the second node is drained", || drain(cluster, second, "180s").ok())?;
     cluster.kubectl().args(["uncordon", second]).ok()?;
     settle(cluster, recorders)
 }

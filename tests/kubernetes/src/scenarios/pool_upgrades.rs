@@ -1,6 +1,6 @@
 //! What providers do to upgrade a node pool, step by step as their manuals describe it, to a chart with default values.
 //!
-//! No provider's program runs here. Their time limits are not played either: each wait lasts as long as the test's patience.
+//! No provider's program runs here. Their time limits are not played either: each wait lasts until the test's own timeout.
 
 use anyhow::{Result, ensure};
 use cairn_support::progress;
@@ -10,7 +10,7 @@ use super::installation::NAMESPACE;
 use super::node_pool::{NodePool, SIZE};
 use super::recorders::Recorders;
 use super::report::Report;
-use super::typing::patiently;
+use super::typing::eventually;
 use super::{alerts, faults, nodes};
 use crate::cluster::Cluster;
 
@@ -197,7 +197,7 @@ fn disrupt(cluster: &Cluster, nodes: &[String]) -> Result<()> {
 
 /// Consolidation passes over annotated nodes. It removes a new one that it has found empty, which may be getting replicas by then.
 fn consolidate(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
-    patiently("no node with replicas may be consolidated", || {
+    eventually("no node with replicas may be consolidated", || {
         let kept: Vec<String> = pool.kept(old)?;
         ensure!(kept.len() == old.len(), "only {kept:?} are annotated");
         Ok(())
@@ -206,7 +206,7 @@ fn consolidate(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
     let idle: Vec<String> = pool.nodes[old.len()..].to_vec();
     disrupt(pool.cluster, &idle)?;
     // Like Karpenter, and unlike one `kubectl drain`, it also meets a guard pod that comes late.
-    patiently("the new node is drained", || pool.drain(&idle[0]))?;
+    eventually("the new node is drained", || pool.drain(&idle[0]))?;
     pool.delete(&idle)
 }
 
@@ -230,7 +230,7 @@ fn karpenter(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
     }
     expired.iter().try_for_each(|node| pool.drain(node))?;
     pool.delete(expired)?;
-    patiently("no further machine is asked for", || {
+    eventually("no further machine is asked for", || {
         let left: String = placeholder(pool, "{.metadata.name}")?;
         ensure!(left.is_empty(), "there is {left}");
         Ok(())
@@ -240,7 +240,7 @@ fn karpenter(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
 /// Adds a machine once a pod asks for one of this pool, other than the pod with the UID `served`. Returns that pod's UID.
 fn provision(pool: &mut NodePool<'_>, served: &str) -> Result<String> {
     let path: &str = r#"{.spec.nodeSelector.karpenter\.sh/nodepool} {.status.conditions[?(@.type=="PodScheduled")].reason} {.metadata.uid}"#;
-    let uid: String = patiently("a pending pod asks for a machine", || {
+    let uid: String = eventually("a pending pod asks for a machine", || {
         let found: String = placeholder(pool, path)?;
         let uid: &str = found.strip_prefix("storage Unschedulable ").unwrap_or(served);
         ensure!(uid != served, "the placeholder is '{found}'");

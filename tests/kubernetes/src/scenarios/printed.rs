@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::plugin::shell;
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 
 /// What kubectl prints, in lower case, when the machine is slow or a server is restarting. Any other failure is the command's own.
@@ -44,13 +44,13 @@ impl Cluster {
         };
         once().or_else(|error| {
             println!("    repeated: {error:#}");
-            patiently(line, once)
+            eventually(line, once)
         })?
     }
 
     /// Repeats a command until its output has `text` so many times.
     pub(super) fn shows(&self, line: &str, text: &str, times: usize) -> Result<()> {
-        patiently(&format!("`{line}` shows '{text}' {times} times"), || {
+        eventually(&format!("`{line}` shows '{text}' {times} times"), || {
             let shown: String = self.run(line)?;
             ensure!(shown.matches(text).count() == times, "{shown}");
             Ok(())

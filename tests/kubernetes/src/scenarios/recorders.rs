@@ -14,7 +14,7 @@ use cairn_tests::{Tool, wait};
 use super::stall;
 use super::typing::calmly;
 use crate::cluster::pod_logs::PodLogs;
-use crate::cluster::{Cluster, patience};
+use crate::cluster::{Cluster, with_slowdown};
 
 const SCRIPTS: &str = include_str!("recorder_scripts.yaml");
 const MANIFEST: &str = include_str!("recorders.yaml");
@@ -150,7 +150,7 @@ impl Recorders {
 
     /// Waits until a pod has started and written after `since_ms`, and returns when that was, both by [`uptime_ms`].
     pub(crate) fn await_start(&self, pod: &str, since_ms: u64) -> Result<u64> {
-        wait::until(&format!("{pod} starts anew and writes"), patience(TIMEOUT), || {
+        wait::until(&format!("{pod} starts anew and writes"), with_slowdown(TIMEOUT), || {
             self.told(pod)
                 .first_ms
                 .filter(|first| *first > since_ms)
@@ -159,7 +159,7 @@ impl Recorders {
         .inspect_err(|_| println!("{}", stall::describe(&self.kubectl)))
     }
 
-    /// Starts each pod anew, so that it reads all its records.
+    /// Restarts each pod, so that it reads all its records.
     pub(crate) fn read_again(&self, cluster: &Cluster) -> Result<()> {
         self.restarted_by(|| {
             cluster
@@ -168,7 +168,7 @@ impl Recorders {
         })
     }
 
-    /// Does something, and waits until each pod has started anew, read its records and written another.
+    /// Does something, and waits until each pod has restarted, read its records and written another.
     pub(crate) fn restarted_by(&self, work: impl FnOnce() -> Result<()>) -> Result<()> {
         let before: Vec<(&str, usize)> = self.all().iter().map(|(pod, told)| (*pod, told.starts.len())).collect();
         work()?;
@@ -184,7 +184,7 @@ impl Recorders {
 
     /// Waits until it has started more often than that, and has written since. This needs no common clock.
     pub(crate) fn await_more_starts(&self, pod: &str, starts: usize) -> Result<()> {
-        wait::until(&format!("{pod} starts anew and writes"), patience(TIMEOUT), || {
+        wait::until(&format!("{pod} starts anew and writes"), with_slowdown(TIMEOUT), || {
             let told: Told = self.told(pod);
             ensure!(
                 told.starts.len() > starts && told.first_ms.is_some(),
@@ -203,7 +203,7 @@ impl Recorders {
     pub(crate) fn await_progress<'a>(&self, pods: impl IntoIterator<Item = &'a str>) -> Result<()> {
         let start = Instant::now();
         for pod in pods {
-            wait::until(&format!("{pod} writes"), patience(TIMEOUT), || {
+            wait::until(&format!("{pod} writes"), with_slowdown(TIMEOUT), || {
                 let told = self.told(pod);
                 ensure!(
                     told.at.is_some_and(|at| at > start),

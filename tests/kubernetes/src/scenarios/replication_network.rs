@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::backups::{holds, shell};
 use super::installation::{NAMESPACE, await_ready};
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 
 const CLUSTER: &str = "storagecluster/cairn";
@@ -85,21 +85,21 @@ fn change_over(cluster: &Cluster) -> Result<()> {
         )
     };
     // Only the last node lacks it, and no engine is replaced.
-    cluster.wish(CLUSTER, r#"{"replicationNetwork": ["10.93.0.8/30", "10.93.0.12/32"]}"#)?;
+    cluster.patch_spec(CLUSTER, r#"{"replicationNetwork": ["10.93.0.8/30", "10.93.0.12/32"]}"#)?;
     cluster.shows(
         &format!("kubectl get {CLUSTER} -o json | grep -om1 'keeps the old one.*10.93.0.8'"),
         "keeps the old one",
         1,
     )?;
     engines_on_it(0)?;
-    cluster.wish(
+    cluster.patch_spec(
         CLUSTER,
         r#"{"replicationNetwork": ["10.93.0.0/24"], "pauseUpgradeAfter": 1}"#,
     )?;
     condition("reason", "UpgradePaused").and_then(|()| engines_on_it(1))?;
-    cluster.wish(CLUSTER, r#"{"replicationNetwork": null}"#)?;
+    cluster.patch_spec(CLUSTER, r#"{"replicationNetwork": null}"#)?;
     condition("status", "True").and_then(|()| engines_on_it(0))?;
-    cluster.wish(
+    cluster.patch_spec(
         CLUSTER,
         r#"{"replicationNetwork": ["10.93.0.0/24"], "pauseUpgradeAfter": null}"#,
     )?;
@@ -136,7 +136,7 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         .position(|own| *own == node)
         .context("no such node")?;
     set_cable(cluster, index, "down")?;
-    patiently("the pod has moved", || {
+    eventually("the pod has moved", || {
         ensure!(cluster.get("pod/db-0", "{.spec.nodeName}")? != node, "it is on {node}");
         shell(cluster, "db-0", "dd if=/data/word of=/data/copy conv=fsync")
     })?;

@@ -24,7 +24,7 @@ pub(crate) struct Report {
     pub(crate) failovers_s: Vec<f64>,
     /// From the deletion of a dead node until every volume had all its replicas on others.
     pub(crate) restored_s: f64,
-    /// Nodes that were emptied and gave way to a new machine.
+    /// Nodes that were emptied and replaced by a new machine.
     pub(crate) nodes_replaced: usize,
     /// The longest write while nodes were drained or replaced.
     pub(crate) drain_stall_ms: u64,

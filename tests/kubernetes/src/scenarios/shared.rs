@@ -8,7 +8,7 @@ use cairn_tests::manual::example;
 use serde_json::{Value, json};
 
 use super::migration_modes::{self, Mode};
-use super::typing::patiently;
+use super::typing::eventually;
 use super::{installation, plugin, shared_filesystem, volumes};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
@@ -38,7 +38,7 @@ fn write(cluster: &Cluster, pod: &str, last: &str) -> Result<()> {
 }
 
 fn await_sharers(cluster: &Cluster, volume: &str, sharers: &Value) -> Result<()> {
-    patiently(&format!("the volume is shared by {sharers}"), || {
+    eventually(&format!("the volume is shared by {sharers}"), || {
         let shown: Value = volumes::cairn(cluster, &format!("volume show {volume}"))?;
         ensure!(shown["shared_with"] == *sharers, "{shown}");
         Ok(())
@@ -69,7 +69,7 @@ fn export(cluster: &Cluster, volume: &str) -> Result<()> {
     }
     let object: &str = &format!("cvol/{volume}");
     for index in 0..3 {
-        patiently("a portal serves the pods' data", || {
+        eventually("a portal serves the pods' data", || {
             let place: String = cluster.get(
                 object,
                 &format!("{{.status.iscsi.portals[{index}]}}/{{.status.iscsi.target}}"),
@@ -81,7 +81,7 @@ fn export(cluster: &Cluster, volume: &str) -> Result<()> {
                 .ok()
         })?;
     }
-    cluster.wish(object, r#"{"iscsi": {"enabled": false}}"#)?;
+    cluster.patch_spec(object, r#"{"iscsi": {"enabled": false}}"#)?;
     cluster.await_fields(object, "{.status.iscsi}", "")?;
     start(cluster, "node2")?;
     write(cluster, "node2", "node3")

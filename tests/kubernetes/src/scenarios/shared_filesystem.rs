@@ -9,7 +9,7 @@ use cairn_support::target_dir;
 use cairn_tests::manual::example;
 use serde_json::{Value, json};
 
-use super::typing::patiently;
+use super::typing::eventually;
 use super::{faults, volumes};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
@@ -33,7 +33,7 @@ fn fail_over(cluster: &Cluster, volume: &str) -> Result<()> {
     cluster.inflict(Fault::PowerOff, node)?;
     let survivor: String = format!("pod/{}", PODS[0]);
     cluster.await_output("the dead node's pod is deleted", "get pods -o name", &survivor)?;
-    let shown: Value = patiently("the volume is shown", || {
+    let shown: Value = eventually("the volume is shown", || {
         volumes::cairn(cluster, &format!("volume show {volume}"))
     })?;
     ensure!(shown["fenced_mounts"] == json!([node]), "{shown}");
@@ -58,13 +58,13 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     }
     cluster.await_fields("pvc/uploads", "{.status.phase}", "Bound")?;
     let volume: String = cluster.get("pvc/uploads", "{.spec.volumeName}")?;
-    patiently("a file server has the volume", || {
+    eventually("a file server has the volume", || {
         let shown: Value = volumes::cairn(cluster, &format!("volume show {volume}"))?;
         ensure!(shown["attached_to"].to_string().contains("file-server.node"), "{shown}");
         Ok(())
     })?;
     for pod in PODS {
-        patiently("the pod has reached the file server", || {
+        eventually("the pod has reached the file server", || {
             if has_nfs_client() {
                 cluster.typed(&format!("exec {pod} -- touch /files/{pod}"))?;
                 return cluster
@@ -81,7 +81,7 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     }
     fail_over(cluster, &volume)?;
     cluster.typed("delete pod/node1 pvc/uploads")?;
-    patiently("the volume is deleted", || {
+    eventually("the volume is deleted", || {
         ensure!(!cluster.typed("get pv")?.contains(&volume), "not yet");
         Ok(())
     })

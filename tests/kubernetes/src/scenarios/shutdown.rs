@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::faults::{signal_on, takes_pods};
 use super::installation::NAMESPACE;
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -31,7 +31,7 @@ pub(crate) fn reboot_gracefully(cluster: &Cluster, node: &str) -> Result<()> {
     sleep(BOOT);
     cluster.inflict(Fault::PowerOn, node)?;
     admit_pods(cluster, node)?;
-    patiently(&format!("the engine and the guard of {node} run again"), || {
+    eventually(&format!("the engine and the guard of {node} run again"), || {
         let own: String = format!("-n {NAMESPACE} --field-selector=spec.nodeName={node}");
         let phases = |component: &str| {
             let label: String = format!("app.kubernetes.io/component={component}");
@@ -83,7 +83,7 @@ fn patch(cluster: &Cluster, pod: &Value, flags: &[&str], mut change: Value) -> R
     change["metadata"] = json!({"uid": metadata["uid"]});
     let [name, namespace] = ["name", "namespace"].map(|field| metadata[field].as_str().unwrap_or_default());
     let args: [&str; 7] = ["patch", "pod", name, "-n", namespace, "--type=merge", "--patch"];
-    patiently(&format!("{name} is ended"), || {
+    eventually(&format!("{name} is ended"), || {
         let ran = cluster.kubectl().args(args).arg(change.to_string()).args(flags).run()?;
         let said: String = ran.text();
         let is_gone: bool = said.contains("NotFound") || said.to_lowercase().contains("uid");
@@ -94,7 +94,7 @@ fn patch(cluster: &Cluster, pod: &Value, flags: &[&str], mut change: Value) -> R
 
 /// A deadline that has passed makes the kubelet end a pod just as a shutdown does.
 fn end_ordinary_pods(cluster: &Cluster, node: &str) -> Result<()> {
-    patiently(&format!("the ordinary pods of {node} have ended"), || {
+    eventually(&format!("the ordinary pods of {node} have ended"), || {
         let mut pods: Vec<Value> = living_pods(cluster, node)?;
         pods.retain(|pod| pod["spec"]["priority"].as_i64().unwrap_or(0) < CRITICAL_MIN);
         for pod in pods.iter().filter(|pod| pod["spec"]["activeDeadlineSeconds"] != 1) {
@@ -112,7 +112,7 @@ fn end_critical_pods(cluster: &Cluster, node: &str) -> Result<()> {
         "'{}' --namespace k8s.io tasks",
         cluster.plan.programs.join("ctr").display()
     );
-    patiently(&format!("the containers of {node} are told to stop"), || {
+    eventually(&format!("the containers of {node} are told to stop"), || {
         signal_on(cluster, node, "kubelet", "STOP")?;
         let each: String = format!("for task in $tasks; do {ctr} kill --signal TERM $task || true; done");
         cluster.run_on(node, &format!("tasks=$({ctr} list --quiet) && {each}"))

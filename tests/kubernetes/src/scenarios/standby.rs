@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::backups::{has_metric, holds, shell};
 use super::installation::NAMESPACE;
 use super::manifests::pod;
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 
 const COPY: &str = "apiVersion: cairn.storage/v1alpha1
@@ -39,7 +39,7 @@ fn start_remote(cluster: &Cluster, url: &str) -> Result<()> {
         "volumes": [{"name": "state", "emptyDir": {}}, {"name": "key", "secret": {"secretName": "cairn-backup"}}],
     }});
     cluster.apply("remote", &pod.to_string())?;
-    patiently("the other cluster runs", || remote(cluster, "volume list"))?;
+    eventually("the other cluster runs", || remote(cluster, "volume list"))?;
     remote(
         cluster,
         &format!("backup target add vault s3 {url} --recovery-key-file /key/recoveryKey"),
@@ -50,7 +50,7 @@ fn start_remote(cluster: &Cluster, url: &str) -> Result<()> {
 pub(super) fn prove(cluster: &Cluster, url: &str) -> Result<()> {
     cluster.apply("copy", COPY)?;
     start_remote(cluster, url)?;
-    patiently("the copy is ready", || {
+    eventually("the copy is ready", || {
         remote(cluster, "copy run vault/default.db --once --replicas 1")?;
         cluster.run("sleep 2; kubectl get volumecopy db -o wide | tee /dev/stderr | grep 'Primary.*Replicating'")
     })?;
@@ -60,7 +60,7 @@ pub(super) fn prove(cluster: &Cluster, url: &str) -> Result<()> {
         "a pod uses it"
     );
     cluster.typed("delete pod tables --grace-period=1")?;
-    patiently("it is demoted", || {
+    eventually("it is demoted", || {
         cluster.run("kubectl cairn copy demote vault/default.db")
     })?;
     remote(cluster, "copy promote vault/default.db")?;
@@ -78,12 +78,12 @@ pub(super) fn prove(cluster: &Cluster, url: &str) -> Result<()> {
     )?;
     // A demotion is refused until a round has given this cluster the volume again.
     remote(cluster, "copy run vault/default.db --once")?;
-    patiently("the other cluster is demoted", || {
+    eventually("the other cluster is demoted", || {
         remote(cluster, "copy demote vault/default.db")
     })?;
     cluster.shows("kubectl get pvc -l app=db", "Bound", 1)?;
     cluster.apply("pod", &pod("tables"))?;
-    patiently("the pod waits", || {
+    eventually("the pod waits", || {
         cluster.run("kubectl describe pod tables | grep -E 'standby|its copy'")
     })?;
     println!("{}", cluster.run("kubectl cairn copy promote vault/default.db")?);

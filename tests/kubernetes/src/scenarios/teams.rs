@@ -7,7 +7,7 @@ use cairn_support::progress;
 
 use super::backups::{holds, shell};
 use super::manifests::{claim, only_claim};
-use super::typing::patiently;
+use super::typing::eventually;
 use super::{alerts, backups, installation, replication_network};
 use crate::cluster::Cluster;
 
@@ -60,7 +60,7 @@ fn quotas(cluster: &Cluster) -> Result<()> {
     cluster.shows("kubectl get pvc -n shop", "Bound", 10)?;
     println!("  of 100 claims against a quota for 10, 10 are bound, and 90 have an event with use and limit");
     cluster.shows("kubectl get storagequota -n shop -o yaml", "volumes: 10 of 10", 1)?;
-    patiently("another class is refused", || {
+    eventually("another class is refused", || {
         cluster.run(&format!(
             "echo '{}' | kubectl create --dry-run=server -n shop -f - 2>&1 | grep 'does not allow the class cairn'",
             only_claim("other", "")

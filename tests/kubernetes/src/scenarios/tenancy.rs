@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::backups::holds;
 use super::installation::NAMESPACE;
 use super::manifests::claim;
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 
 const TENANT: &str = "kubectl --as=tenant -n ci";
@@ -43,14 +43,14 @@ fn prepare(cluster: &Cluster) -> Result<Victim> {
     )?;
     std::fs::write(cluster.commands().join("own.yaml"), claim("own", ""))?;
     for namespace in ["default", "ci"] {
-        patiently("a PVC is bound and noted", || {
+        eventually("a PVC is bound and noted", || {
             cluster.run(&format!(
                 "kubectl apply -n {namespace} -f own.yaml && kubectl cairn volume show {namespace}/own"
             ))
         })?;
     }
     cluster.run("kubectl delete pod/own pvc/own && kubectl delete -n ci pod/own")?;
-    let binned: Value = patiently("a volume is in the bin", || {
+    let binned: Value = eventually("a volume is in the bin", || {
         Ok(serde_json::from_str::<Value>(&cluster.run(
             "kubectl cairn undelete -n default own --dry-run -o json",
         )?)?["entries"][0]
@@ -73,7 +73,7 @@ fn prepare(cluster: &Cluster) -> Result<Victim> {
 /// Gives the tenant a workload, so that a forged rollback gets as far as its volumes.
 fn idle_revision(cluster: &Cluster) -> Result<String> {
     cluster.typed("create deployment -n ci idle --image=none --replicas=0")?;
-    patiently("the workload has a revision", || {
+    eventually("the workload has a revision", || {
         cluster.typed("get replicasets -n ci -o jsonpath={.items[0].metadata.labels.pod-template-hash}")
     })
 }
@@ -276,7 +276,7 @@ fn require_every_field(cluster: &Cluster, objects: &[Value]) -> Result<usize> {
 }
 
 fn await_verdicts(cluster: &Cluster) -> Result<()> {
-    patiently("every request has ended", || {
+    eventually("every request has ended", || {
         let list: Value = serde_json::from_str(
             &cluster.typed("get -n ci volumereverts,volumebranches,workloadrollbacks,volumeundeletes -o json")?,
         )?;

@@ -17,7 +17,7 @@ impl Cluster {
     /// Runs `kubectl` until it works, and returns what it prints.
     pub(crate) fn typed_words(&self, args: &[&str]) -> Result<String> {
         let what = format!("kubectl {}", args.join(" "));
-        let ran = patiently(&what, || self.kubectl().args(args).ok())?;
+        let ran = eventually(&what, || self.kubectl().args(args).ok())?;
         Ok(ran.stdout.trim().to_owned())
     }
 
@@ -49,7 +49,7 @@ impl Cluster {
 
     /// Waits until they read so.
     pub(crate) fn await_fields(&self, object: &str, path: &str, expected: &str) -> Result<()> {
-        patiently(&format!("{path} of {object} is '{expected}'"), || {
+        eventually(&format!("{path} of {object} is '{expected}'"), || {
             let found: String = self.get(object, path)?;
             ensure!(found == expected, "it is '{found}'");
             Ok(())
@@ -58,7 +58,7 @@ impl Cluster {
 
     /// Repeats [`Self::typed`] until it prints `expected`.
     pub(crate) fn await_output(&self, what: &str, line: &str, expected: &str) -> Result<()> {
-        patiently(what, || {
+        eventually(what, || {
             let found: String = self.typed(line)?;
             ensure!(found == expected, "`kubectl {line}` prints {found:?}");
             Ok(())
@@ -83,7 +83,7 @@ impl Cluster {
     }
 
     /// Changes fields of the spec of `KIND/NAME`.
-    pub(crate) fn wish(&self, object: &str, spec: &str) -> Result<()> {
+    pub(crate) fn patch_spec(&self, object: &str, spec: &str) -> Result<()> {
         let patch: String = format!(r#"{{"spec":{spec}}}"#);
         self.typed_words(&["patch", object, "--type=merge", "--patch", &patch])?;
         Ok(())
@@ -98,6 +98,6 @@ impl Cluster {
 }
 
 /// Waits for something that may take minutes.
-pub(crate) fn patiently<T>(what: &str, probe: impl FnMut() -> Result<T>) -> Result<T> {
+pub(crate) fn eventually<T>(what: &str, probe: impl FnMut() -> Result<T>) -> Result<T> {
     calmly(what, TIMEOUT * 5, probe)
 }

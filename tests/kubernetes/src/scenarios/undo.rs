@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use cairn_support::progress;
 use serde_json::{Value, json};
 
-use super::typing::patiently;
+use super::typing::eventually;
 use super::{accidents, backups, branch, hooks, installation, standby, tenancy};
 use crate::cluster::Cluster;
 
@@ -17,7 +17,7 @@ fn await_starts(cluster: &Cluster, expected: [&str; 3]) -> Result<()> {
         cluster.await_output(&format!("{pod} has '{expected}'"), &line, expected)?;
     }
     for claim in ["data-db-0", "data-db-1", "web"] {
-        patiently("the revision is noted", || {
+        eventually("the revision is noted", || {
             cluster.run(&format!("kubectl cairn volume points shop/{claim} | grep revision"))
         })?;
     }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::recorders::Recorders;
 use super::report::Report;
-use super::typing::patiently;
+use super::typing::eventually;
 use super::{faults, installation, mirrors, nodes, volumes};
 use crate::cluster::faults::Fault;
 use crate::cluster::{Cluster, DISK_MODEL};
@@ -27,7 +27,7 @@ pub(crate) fn prove(cluster: &Cluster, recorders: &Recorders, replaced: usize, r
     })?;
     println!("    the longest write took {} ms", report.drain_stall_ms);
     progress::during("that volume has grown and was trimmed meanwhile", |_| {
-        mirrors::await_room(cluster, allocated_bytes)
+        mirrors::await_growth(cluster, allocated_bytes)
     })?;
     report.upgrade_stall_ms = progress::during("all engines upgraded", |_| recorders.stall_ms(|| upgrade(cluster)))?;
     let nodes: Vec<String> = cluster.nodes();
@@ -81,14 +81,14 @@ fn retire(cluster: &Cluster, node: &str, turn: usize) -> Result<()> {
     let replaceable: Value = json!({"replaceableNodes": [{"kubernetes.io/hostname": node}]});
     match turn % 4 {
         0 => taint("ToBeDeletedByClusterAutoscaler")?,
-        1 => cluster.wish(&format!("storagenode/{node}"), r#"{"retire":true}"#)?,
-        2 => cluster.wish("storagecluster/cairn", &replaceable.to_string())?,
+        1 => cluster.patch_spec(&format!("storagenode/{node}"), r#"{"retire":true}"#)?,
+        2 => cluster.patch_spec("storagecluster/cairn", &replaceable.to_string())?,
         _ => taint("karpenter.sh/disrupted")?,
     }
-    patiently(&format!("{node} is drained"), || {
+    eventually(&format!("{node} is drained"), || {
         nodes::drain(cluster, node, "180s").ok()
     })?;
-    let listed: Value = patiently("volumes are listed", || volumes::cairn(cluster, "volume list"))?;
+    let listed: Value = eventually("volumes are listed", || volumes::cairn(cluster, "volume list"))?;
     for volume in listed["volumes"].as_array().context("there are no volumes")? {
         for replica in volume["replicas"].as_array().context("a volume has no replicas")? {
             let place: &str = replica["node"].as_str().context("a replica has no node")?;
@@ -100,7 +100,7 @@ fn retire(cluster: &Cluster, node: &str, turn: usize) -> Result<()> {
 
 /// The next disk of a node goes to a pool of its own.
 fn set_apart(cluster: &Cluster, node: &str, others: &[String]) -> Result<()> {
-    cluster.wish(
+    cluster.patch_spec(
         "storagepool/default",
         &json!({"selector": {"nodes": others}}).to_string(),
     )?;
@@ -122,7 +122,7 @@ fn renew(cluster: &Cluster, node: &str) -> Result<()> {
     for fault in [Fault::Renew, Fault::Move, Fault::PowerOn] {
         cluster.inflict(fault, node)?;
     }
-    patiently(&format!("{node} has a new engine"), || {
+    eventually(&format!("{node} has a new engine"), || {
         let id: String = cluster.get(&shown, "{.status.nodeId}")?;
         ensure!(!id.is_empty() && id != old, "its id is '{id}'");
         Ok(())

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::backups::{add_target, serve};
 use super::installation::{self, NAMESPACE};
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 
 pub(crate) const NODES: u8 = 3;
@@ -60,7 +60,7 @@ fn back_up_and_restore(cluster: &Cluster) -> Result<()> {
     progress::during("the data overwritten, and the namespace deleted", |_| {
         in_shop(cluster, WRITE)?;
         cluster.typed("delete namespace shop --ignore-not-found --wait=false")?;
-        patiently("nothing of it is left", || {
+        eventually("nothing of it is left", || {
             let left: String = cluster.typed("get persistentvolumes,volumesnapshotcontents -o name")?
                 + &cluster.typed("get namespace shop --ignore-not-found -o name")?;
             ensure!(left.is_empty(), "there is {left}");
@@ -74,7 +74,7 @@ fn back_up_and_restore(cluster: &Cluster) -> Result<()> {
     })?;
     progress::during("velero backup delete", |_| {
         velero(cluster, "backup delete first --confirm")?;
-        patiently("the target has no backup", || {
+        eventually("the target has no backup", || {
             let count: usize = count_backups(cluster)?;
             ensure!(count == 0, "it has {count}");
             Ok(())

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::plugin::{path, shell};
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 
 /// Both dashboards, with a browser's steps, where kubectl's forwarded ports are.
@@ -29,14 +29,14 @@ done
 /// While the recorders run.
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     let says = |line: &str, expected: &str| {
-        patiently(line, || {
+        eventually(line, || {
             let said: String = shell(cluster, line).dir(&cluster.commands()).ok()?.stdout;
             ensure!(said.contains(expected), "{said}");
             Ok(())
         })
     };
     // On an overloaded machine writes are slow indeed.
-    patiently("there is no problem but slow writes", || {
+    eventually("there is no problem but slow writes", || {
         let status: Value = shell(cluster, "kubectl cairn status -o json").run()?.json()?;
         let is_well = |problems: &Vec<Value>| problems.iter().all(|problem| problem["id"] == "WritesSlow");
         ensure!(status["problems"].as_array().is_some_and(is_well), "{status}");
@@ -53,7 +53,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     says("kubectl cairn drain node1 --dry-run", "node1")?;
     let report: &str = "rm -f report.tgz; kubectl cairn report --file report.tgz; ! tar -xzOf report.tgz | grep -e 'PRIVATE KEY' -e 'kind: Secret' -e LS0tLS1CRUdJ -e '7480/?token='";
     says(&format!("{report} && tar -tf report.tgz"), "logs/cairn-operator-")?;
-    patiently("both dashboards answer", || {
+    eventually("both dashboards answer", || {
         cluster
             .tool("/bin/sh".as_ref())?
             .args(["-ec", BROWSE])

@@ -28,7 +28,7 @@ pub(super) enum Machine {
 pub(super) enum Other {
     /// A program ends, and its supervisor starts it again.
     Killed(&'static str),
-    /// A claim gets more room.
+    /// A PVC is expanded.
     Grown,
     /// A claim is copied, by way of a snapshot or directly, and the copy is read.
     Copied,
@@ -36,7 +36,7 @@ pub(super) enum Other {
     Moved,
     /// Something of [`crate::scenarios::mistakes`].
     Mistaken,
-    /// The engines' certificates are issued anew.
+    /// The engines' certificates are issued again.
     Renewed,
     /// The authority of all certificates is replaced by another one.
     Entrusted,

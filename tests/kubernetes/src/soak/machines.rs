@@ -17,7 +17,7 @@ use crate::scenarios::shutdown::{BOOT, reboot_gracefully};
 use crate::scenarios::typing::calmly;
 use crate::scenarios::{pool_upgrades, volumes};
 
-/// How long a drain may be held back: replicas of the node that left before are made anew first.
+/// How long a drain may be held back: replicas of the node that left before are rebuilt first.
 const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Lets it happen, and returns to which node it did, or by which provider.
@@ -38,12 +38,12 @@ pub(super) fn happen(
             reboot_gracefully(cluster, node)?;
         }
         Machine::Updated => {
-            drain_patiently(cluster, node)?;
+            drain_with_retries(cluster, node)?;
             reboot(cluster, node)?;
             cluster.typed_words(&["uncordon", node])?;
         }
         Machine::Reimaged => {
-            drain_patiently(cluster, node)?;
+            drain_with_retries(cluster, node)?;
             for fault in [Fault::PowerOff, Fault::Reinstall, Fault::PowerOn] {
                 cluster.inflict(fault, node)?;
             }
@@ -54,7 +54,7 @@ pub(super) fn happen(
             reboot(cluster, node)?;
         }
         Machine::Removed => {
-            drain_patiently(cluster, node)?;
+            drain_with_retries(cluster, node)?;
             cluster.inflict(Fault::PowerOff, node)?;
             forget(cluster, node)?;
             all_is_well_within(cluster, TIMEOUT)?;
@@ -85,7 +85,7 @@ fn await_redundancy(cluster: &Cluster) -> Result<()> {
 }
 
 /// Drains a node as upgrades do: again and again, until its volumes can spare it.
-fn drain_patiently(cluster: &Cluster, node: &str) -> Result<()> {
+fn drain_with_retries(cluster: &Cluster, node: &str) -> Result<()> {
     wait::until(&format!("{node} is drained"), TIMEOUT, || {
         drain(cluster, node, "60s").ok()
     })?;

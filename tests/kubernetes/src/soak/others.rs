@@ -81,7 +81,7 @@ fn kill_somewhere(cluster: &Cluster, program: &str, draw: usize) -> Result<Strin
 fn move_pod(cluster: &Cluster, pod: &str) -> Result<String> {
     let key: &str = ELSEWHERE.split('=').next().unwrap_or_default();
     let node: String = calmly(&format!("the node of {pod} is tainted"), TIMEOUT, || {
-        // Asked anew each time: a pool's upgrade may delete that node for good.
+        // Asked again each time: a pool's upgrade may delete that node for good.
         let node: String = node_of(cluster, pod)?;
         cluster.ask(&format!("taint node {node} --overwrite {ELSEWHERE}"))?;
         Ok(node)

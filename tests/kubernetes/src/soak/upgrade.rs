@@ -6,7 +6,7 @@ use cairn_support::progress;
 use crate::cluster::{Cluster, READY_STATUS};
 use crate::scenarios::manifests::{claim, restored};
 use crate::scenarios::recorders::Recorders;
-use crate::scenarios::typing::patiently;
+use crate::scenarios::typing::eventually;
 use crate::scenarios::{faults, installation, keys};
 
 const UP_TO_DATE: &str = r#"{.status.conditions[?(@.type=="UpToDate")].reason}"#;
@@ -76,12 +76,12 @@ fn verify_resources(cluster: &Cluster) -> Result<()> {
         ensure!(found == expected, "PVC {pod} holds '{found}'");
     }
     cluster.apply("seventh", &claim("seventh", ""))?;
-    patiently("the quota refuses a seventh volume", || {
+    eventually("the quota refuses a seventh volume", || {
         let events: String = cluster.typed("events --for pvc/seventh")?;
         ensure!(events.contains("quota"), "{events}");
         Ok(())
     })?;
-    patiently("the schedule takes another snapshot", || {
+    eventually("the schedule takes another snapshot", || {
         let ready: String = cluster.get(
             "volumesnapshots",
             "{.items[?(@.status.readyToUse==true)].metadata.name}",

@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::scenarios::installation::replica_count;
 use crate::scenarios::manifests::class;
 use crate::scenarios::plugin::shell;
-use crate::scenarios::typing::patiently;
+use crate::scenarios::typing::eventually;
 
 const BATCH: u32 = 100;
 
@@ -70,7 +70,7 @@ impl<'a> Database<'a> {
     }
 
     pub(super) fn until(&self, words: &str) -> Result<String> {
-        patiently(words, || self.kubectl(words))
+        eventually(words, || self.kubectl(words))
     }
 
     /// One of Cairn's resources, named "it".
@@ -104,7 +104,7 @@ impl<'a> Database<'a> {
 
     /// Waits until the current revision serves, and the operator has noted it.
     fn serves(&self, version: &str, orders: u32) -> Result<()> {
-        let found: String = patiently(&format!("version {version} serves"), || {
+        let found: String = eventually(&format!("version {version} serves"), || {
             let revision: String = self.kubectl("get statefulset db -o jsonpath={.status.updateRevision}")?;
             self.kubectl(&format!(
                 "get pod -l controller-revision-hash={revision} | grep Running"

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::database::{Database, User};
-use crate::scenarios::typing::patiently;
+use crate::scenarios::typing::eventually;
 
 fn has_policy(db: &Database<'_>, policy: &str) -> Result<()> {
     let volumes: String = db.kubectl("get pvc -o 'jsonpath={.items[*].spec.volumeName}'")?;
@@ -23,7 +23,7 @@ fn bin_has(db: &Database<'_>, count: usize) -> String {
 pub(super) fn terminating(db: &mut Database<'_>) -> Result<()> {
     db.kubectl("annotate pvc --all cnpg.io/nodeSerial=1")?;
     db.kubectl("delete pvc --all --wait=false")?;
-    patiently("the annotation is noted", || {
+    eventually("the annotation is noted", || {
         let plan: String = db.cairn("undelete --dry-run -o json", 0, &["wal is Terminating", "pods db-0"])?;
         ensure!(plan.matches("nodeSerial").count() == 2, "{plan}");
         Ok(())
@@ -69,7 +69,7 @@ pub(super) fn recreated(db: &mut Database<'_>) -> Result<()> {
 pub(super) fn twice(db: &mut Database<'_>) -> Result<()> {
     let remove = |entries: usize| {
         db.kubectl("delete statefulset/db pvc/data-db-0 pvc/wal rolebinding/tenant")?;
-        patiently("they are in the bin", || db.cluster.run(&bin_has(db, entries)))
+        eventually("they are in the bin", || db.cluster.run(&bin_has(db, entries)))
     };
     db.cluster.run("kubectl cairn bin empty --yes")?;
     remove(2)?;

@@ -10,7 +10,7 @@ use cairn_support::progress;
 
 use self::database::{Database, User};
 use super::installation::NAMESPACE;
-use super::typing::patiently;
+use super::typing::eventually;
 use crate::cluster::Cluster;
 
 type Accident = (&'static str, fn(&mut Database<'_>) -> Result<()>);
@@ -83,7 +83,7 @@ pub(crate) fn happen(cluster: &Cluster, draw: usize) -> Result<&'static str> {
     let (title, accident): Accident = YEARLY[draw % YEARLY.len()];
     let mut database: Database<'_> = Database::start(cluster, &format!("bank{draw}"), User::Administrator)?;
     accident(&mut database)?;
-    patiently("the operator has returned its permissions", || {
+    eventually("the operator has returned its permissions", || {
         cluster.run("kubectl get clusterrolebindings >bindings && ! grep cairn-undo bindings")
     })?;
     database.kubectl(&format!("delete namespace {} --wait=false", database.namespace))?;

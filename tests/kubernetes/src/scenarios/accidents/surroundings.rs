@@ -12,7 +12,7 @@ use crate::scenarios::installation::NAMESPACE;
 use crate::scenarios::installation::replica_count;
 use crate::scenarios::manifests::class;
 use crate::scenarios::plugin::shell;
-use crate::scenarios::typing::patiently;
+use crate::scenarios::typing::eventually;
 
 const UNDO: &str = "undo statefulset/db --yes";
 
@@ -28,7 +28,7 @@ impl App<'_> {
 
     fn until(&self, words: &str) -> Result<String> {
         let line: String = format!("kubectl -n {} {words}", self.namespace);
-        patiently(&line, || Ok(shell(self.cluster, &line).ok()?.stdout))
+        eventually(&line, || Ok(shell(self.cluster, &line).ok()?.stdout))
     }
 
     fn cairn(&self, command: &str, code: i32, words: &str) -> Result<()> {
@@ -91,7 +91,7 @@ impl App<'_> {
             "kubectl cairn volume points {}/{claim} | grep {revision}",
             self.namespace
         );
-        patiently(&noted, || self.cluster.run(&noted)).map(drop)
+        eventually(&noted, || self.cluster.run(&noted)).map(drop)
     }
 
     /// Creates one of Cairn's resources.
@@ -213,20 +213,20 @@ fn intercepted(app: &App<'_>) -> Result<()> {
     app.has("db-0", "brief", "a")?;
     let volume: String = app.kubectl("get pvc brief -o jsonpath={.spec.volumeName}")?;
     app.kubectl("delete statefulset/db --cascade=foreground")?;
-    patiently("it is detached", || {
+    eventually("it is detached", || {
         app.kubectl(&format!(
             "get volumeattachments >attachments && ! grep {volume} attachments"
         ))
     })?;
     controller(0)?;
-    patiently("the provisioner has ended", || {
+    eventually("the provisioner has ended", || {
         app.cluster.run(&format!(
             "kubectl get pods -n {NAMESPACE} >pods && ! grep csi-controller pods"
         ))
     })?;
     app.kubectl("delete pvc brief")?;
     app.request("VolumeUndelete", "it", &json!({}))?;
-    patiently("it is in the bin", || {
+    eventually("it is in the bin", || {
         app.cluster.run(&format!("kubectl cairn bin list | grep {volume}"))
     })?;
     controller(2)?;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::cluster::Cluster;
 use crate::scenarios::installation::NAMESPACE;
 use crate::scenarios::manifests::claim;
-use crate::scenarios::typing::patiently;
+use crate::scenarios::typing::eventually;
 use crate::scenarios::{alerts, backups, installation, plugin};
 
 const TOKEN: &str = "hvs.not-for-support";
@@ -60,7 +60,7 @@ fn monitors_get_names(cluster: &Cluster) -> Result<()> {
             r#"cairn_snapshot_schedule_due_timestamp_seconds{namespace="default",schedule="payroll-snapshots"}"#,
             r#"cairn_backup_last_success_timestamp_seconds{namespace="default",schedule="payroll-backups"}"#,
         ] {
-            patiently(series, || {
+            eventually(series, || {
                 ensure!(!prometheus.query(series)?.is_empty(), "it is absent");
                 Ok(())
             })?;
@@ -72,7 +72,7 @@ fn monitors_get_names(cluster: &Cluster) -> Result<()> {
 fn pods_are_marked_for_tls(cluster: &Cluster) -> Result<()> {
     let path: &str = r"{.items[*].metadata.annotations.cairn\.storage/metrics-scheme}";
     for component in ["engine", "operator", "backup"] {
-        patiently("the operator marks the pods", || {
+        eventually("the operator marks the pods", || {
             let marks: String = cluster.get_component(component, path)?;
             ensure!(
                 marks.trim().split(' ').all(|mark| mark == "https"),
@@ -128,7 +128,7 @@ fn status_gives_no_certificate(cluster: &Cluster) -> Result<()> {
             let line: String = format!(
                 "patch pod {pod} -n {NAMESPACE} --as={user} --subresource=status --dry-run=server --type=json -p"
             );
-            patiently("the policy decides", || {
+            eventually("the policy decides", || {
                 let ran = cluster.kubectl().args(line.split(' ')).arg(patch.to_string()).run()?;
                 let is_expected: bool = if is_allowed {
                     ran.code == Some(0)
@@ -157,7 +157,7 @@ fn bundle_has_no_token(cluster: &Cluster) -> Result<()> {
     // As by `kubectl apply`, which repeats the spec in an annotation.
     let line: &str = "kubectl get storagecluster cairn -o json | kubectl apply -f - >&2
         rm -f report.tgz; kubectl cairn report --file report.tgz >&2; tar -xzOf report.tgz";
-    let bundle: String = patiently("a bundle is written", || {
+    let bundle: String = eventually("a bundle is written", || {
         Ok(plugin::shell(cluster, line).dir(&cluster.commands()).ok()?.stdout)
     })?;
     for kept in ["name: VAULT_TOKEN", "last-applied-configuration", "the engine runs"] {

@@ -72,7 +72,7 @@ fn unmounted_directory(cluster: &Cluster) -> Result<()> {
         let files: String = cluster.run_on(&node, "ls -A /var/log/data")?;
         ensure!(files.is_empty(), "the root filesystem of {node} has {files}");
     }
-    cluster.wish("storagepool/data", r#"{"directory":{"allowRootFilesystem":true}}"#)?;
+    cluster.patch_spec("storagepool/data", r#"{"directory":{"allowRootFilesystem":true}}"#)?;
     cluster.await_fields("storagepool/data", "{.status.nodes}", "3")
 }
 
@@ -104,7 +104,7 @@ fn renamed_device(cluster: &Cluster) -> Result<()> {
     cluster.run_on("node2", &pass_on)?;
     await_message(cluster, "listed", "was the name of another device", 1)?;
     ensure!(is_blank(cluster, "node2", other), "the other device was formatted");
-    cluster.wish("storagepool/listed", &selector(&["/dev/listed", other]).to_string())?;
+    cluster.patch_spec("storagepool/listed", &selector(&["/dev/listed", other]).to_string())?;
     cluster.await_fields("storagepool/listed", "{.status.disks}", "2")
 }
 

@@ -9,7 +9,7 @@ use crate::cluster::faults::Fault;
 use crate::cluster::{Cluster, READY_REASON};
 use crate::scenarios::installation::NAMESPACE;
 use crate::scenarios::manifests::{claim, only_claim, snapshot};
-use crate::scenarios::typing::patiently;
+use crate::scenarios::typing::eventually;
 use crate::scenarios::{backups, installation};
 
 const CLAIMS: [&str; 2] = ["data", "wal"];
@@ -40,7 +40,7 @@ fn schedule_backups(cluster: &Cluster, namespace: &str, name: &str) -> Result<()
 fn trigger(cluster: &Cluster) -> Result<String> {
     let next: String = cluster.run("date -u -d '+1 minute' '+%M %H %d %m *,once-%Y%m%d-%H%M'")?;
     let (cron, name): (&str, &str) = next.trim().split_once(',').context("no date")?;
-    cluster.wish(SCHEDULE, &json!({"schedule": cron}).to_string())?;
+    cluster.patch_spec(SCHEDULE, &json!({"schedule": cron}).to_string())?;
     Ok(name.to_owned())
 }
 
@@ -138,7 +138,7 @@ fn grant(cluster: &Cluster) -> Result<()> {
         "snapshots/data snapshots/wal",
     )?;
 
-    cluster.wish("volumegrant/snapshots", r#"{"allowRecreated": true}"#)?;
+    cluster.patch_spec("volumegrant/snapshots", r#"{"allowRecreated": true}"#)?;
     cluster.run(branch)?;
     cluster
         .typed("delete namespace snapshots backups --wait=false")
@@ -154,7 +154,7 @@ fn replace_secret(cluster: &Cluster) -> Result<()> {
         s3::SECRET
     );
     cluster.run(&format!("{secret} --dry-run=client -o yaml | kubectl replace -f -"))?;
-    patiently("the recovery key is back", || {
+    eventually("the recovery key is back", || {
         ensure!(!before.is_empty() && key()? == before, "it is not");
         Ok(())
     })
@@ -189,7 +189,7 @@ fn hook(cluster: &Cluster) -> Result<String> {
 fn salvage(cluster: &Cluster, intact: &str) -> Result<()> {
     let nodes: Vec<String> = cluster.nodes();
     let (survivor, others): (&String, &[String]) = nodes.split_last().context("no node")?;
-    cluster.wish(SCHEDULE, r#"{"keep": {"latest": 2}}"#)?;
+    cluster.patch_spec(SCHEDULE, r#"{"keep": {"latest": 2}}"#)?;
     cluster.inflict(Fault::PowerOff, survivor)?;
     cluster.apply("manual", &snapshot("manual", "data"))?;
     let lost: String = trigger(cluster)?;
@@ -205,7 +205,7 @@ fn salvage(cluster: &Cluster, intact: &str) -> Result<()> {
         let stranded: String = format!("-l app.kubernetes.io/component!=engine --field-selector spec.nodeName={node}");
         cluster.typed(&format!("delete pods -n {NAMESPACE} {stranded} --force"))?;
     }
-    let cairn = |words: &str| patiently(words, || cluster.run(&format!("kubectl cairn {words}")));
+    let cairn = |words: &str| eventually(words, || cluster.run(&format!("kubectl cairn {words}")));
     cairn("cluster salvage --yes")?;
     for claim in CLAIMS {
         cairn(&format!("volume salvage default/{claim} --yes"))?;

@@ -11,7 +11,7 @@ use super::{Page, as_printed, await_shop, bind, has_orders, open_shop, unprinted
 use crate::cluster::faults::Fault;
 use crate::cluster::{CONTROL_PROGRAMS, Cluster, DISK_MODEL};
 use crate::scenarios::manifests::only_claim;
-use crate::scenarios::typing::patiently;
+use crate::scenarios::typing::eventually;
 
 pub(super) const PAGES: [Page; 5] = [
     ("start/getting-started.md", getting_started),
@@ -64,7 +64,7 @@ fn etcd_restore(page: &mut Example, cluster: &Cluster) -> Result<()> {
     cluster.apply("logs", &only_claim("logs", ""))?;
     cluster.await_fields("pv", "{.items[*].status.phase}", "Bound Bound")?;
     restore(cluster, "etcd-monday")?;
-    patiently("the database has its volume again", || {
+    eventually("the database has its volume again", || {
         cluster.typed("exec -n shop db-0 -- cat /data/orders")
     })?;
     await_shop(cluster)?;
@@ -75,7 +75,7 @@ fn new_kubernetes(page: &mut Example, cluster: &Cluster) -> Result<()> {
     lower_reserve(page);
     restore(cluster, EMPTY)?;
     for node in cluster.nodes() {
-        patiently("the node is on", || {
+        eventually("the node is on", || {
             cluster.run_on(&node, "rm -rf /var/lib/cairn/certificates")
         })?;
     }

@@ -6,7 +6,7 @@ use cairn_tests::manual::example::Example;
 use super::{Page, await_shop, has_orders, open_shop, unprinted};
 use crate::cluster::Cluster;
 use crate::scenarios::installation;
-use crate::scenarios::typing::patiently;
+use crate::scenarios::typing::eventually;
 
 pub(super) const PAGES: [Page; 3] = [
     ("operations/revert.md", roll_back),
@@ -18,7 +18,7 @@ fn roll_back(page: &mut Example, cluster: &Cluster) -> Result<()> {
     page.keep_section("Roll back a deployment with its data")?;
     installation::install(cluster, &["preflight.enabled=false"])?;
     open_shop(cluster)?;
-    patiently("the volume has the name of its PVC", || {
+    eventually("the volume has the name of its PVC", || {
         unprinted(cluster, "kubectl cairn volume protect shop/data --points on")
     })?;
     // The first pod has started without recovery points, so nothing can be rolled back to its revision.

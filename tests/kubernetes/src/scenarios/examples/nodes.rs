@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{Page, as_printed, await_shop, unprinted};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
-use crate::scenarios::typing::patiently;
+use crate::scenarios::typing::eventually;
 use crate::scenarios::{installation, replication_network, volumes};
 
 pub(super) const PAGES: [Page; 5] = [
@@ -20,7 +20,7 @@ pub(super) const PAGES: [Page; 5] = [
 
 /// Leaves one volume, with its replicas on the first three nodes.
 fn place_replicas(cluster: &Cluster) -> Result<()> {
-    patiently("only the shop's volume is left", || {
+    eventually("only the shop's volume is left", || {
         unprinted(cluster, "kubectl cairn bin empty --yes")?;
         let listed: Value = volumes::cairn(cluster, "volume list")?;
         ensure!(
@@ -29,7 +29,7 @@ fn place_replicas(cluster: &Cluster) -> Result<()> {
         );
         Ok(())
     })?;
-    patiently("its replicas are in place", || {
+    eventually("its replicas are in place", || {
         let shown: Value = volumes::cairn(cluster, "volume show shop/data")?;
         let has = |node: &&str| {
             shown["replicas"]
@@ -61,7 +61,7 @@ fn node_failure(page: &mut Example, cluster: &Cluster) -> Result<()> {
 }
 
 fn drain(page: &mut Example, cluster: &Cluster) -> Result<()> {
-    patiently("the cluster is healthy", || unprinted(cluster, "kubectl cairn status"))?;
+    eventually("the cluster is healthy", || unprinted(cluster, "kubectl cairn status"))?;
     page.run_through("kubectl drain", cluster)?;
     // The reboot also gives the node another address.
     for fault in [Fault::PowerOff, Fault::Move, Fault::PowerOn] {

@@ -9,7 +9,7 @@ use super::{Page, as_printed, await_shop, has_orders, open_shop, trials, unprint
 use crate::cluster::{Cluster, DISK_MODEL};
 use crate::scenarios::backups::serve;
 use crate::scenarios::installation;
-use crate::scenarios::typing::patiently;
+use crate::scenarios::typing::eventually;
 
 pub(super) const PAGES: [Page; 19] = [
     ("start/preflight.md", preflight),
@@ -140,7 +140,7 @@ fn kubevirt(page: &mut Example, cluster: &Cluster) -> Result<()> {
 fn migration(page: &mut Example, cluster: &Cluster) -> Result<()> {
     let manifest: String = include_str!("../migration.yaml").replace("mover", "web");
     cluster.apply("web", &manifest)?;
-    patiently("the pod has a file", || {
+    eventually("the pod has a file", || {
         unprinted(cluster, "kubectl exec web-0 -- sh -c 'echo 42 orders >/data/orders'")
     })?;
     page.run_rest(cluster)?;

@@ -15,7 +15,7 @@ use super::installation::NAMESPACE;
 use super::manifests::restored;
 use super::recorders::Recorders;
 use super::report::Report;
-use super::typing::patiently;
+use super::typing::eventually;
 use super::{directories, faults, installation, plugin, shared_filesystem, upkeep, volumes};
 use crate::cluster::faults::Fault;
 use crate::cluster::pod_logs::PodLogs;
@@ -42,7 +42,7 @@ const PREFER_UBLK: &str = "echo blacklist nbd >/etc/modprobe.d/nbd.conf; echo ub
 fn install(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let platform: &str = "test $(stat -fc %T /sys/fs/cgroup) = cgroup2fs; test ! -e /sys/module/nbd; \
         systemd-inhibit --list | grep -q kubelet; uname -r";
-    let kernel: String = patiently("the node is as expected", || cluster.run_on(NODE, platform))?;
+    let kernel: String = eventually("the node is as expected", || cluster.run_on(NODE, platform))?;
     println!("    {NODE} runs Linux {}", kernel.trim());
     cluster.typed(&format!("taint node {NODE} {TAINT}:NoSchedule"))?;
     plugin::install_built(cluster)?;
@@ -177,7 +177,7 @@ fn snapshot(cluster: &Cluster, name: &str) -> Result<()> {
     cluster.apply("snapshot", &format!("{class}\n---\n{snapshot}"))?;
     let object: String = format!("volumesnapshot/{name}");
     cluster.await_fields(&object, "{.status.readyToUse}", "true")?;
-    let listed: Value = patiently("snapshots are listed", || volumes::cairn(cluster, "snapshot list"))?;
+    let listed: Value = eventually("snapshots are listed", || volumes::cairn(cluster, "snapshot list"))?;
     let mut snapshots = listed["snapshots"].as_array().into_iter().flatten().peekable();
     ensure!(
         snapshots.peek().is_some() && snapshots.all(|snapshot| snapshot["frozen"] == true),
@@ -216,7 +216,7 @@ fn reboot(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
     let before: String = cluster.run_on(NODE, BOOT_ID)?;
     recorders.restarted_by(|| {
         cluster.run_on(NODE, "systemd-run --on-active=1 systemctl reboot")?;
-        patiently("the node has booted again", || {
+        eventually("the node has booted again", || {
             ensure!(cluster.run_on(NODE, BOOT_ID)? != before, "it still runs");
             Ok(())
         })

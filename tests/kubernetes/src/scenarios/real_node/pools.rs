@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::NODE;
 use crate::cluster::Cluster;
 use crate::cluster::machine::SPARE_DISK_BYTES;
-use crate::scenarios::typing::patiently;
+use crate::scenarios::typing::eventually;
 use crate::scenarios::volumes;
 
 const MAKE: &str = "cd /dev/disk/by-id
@@ -36,7 +36,7 @@ pub(super) fn create(cluster: &Cluster) -> Result<()> {
 
 /// Waits until the pool has exactly one disk, which is larger than that.
 fn await_disk(cluster: &Cluster, pool: &str, bytes: u64) -> Result<()> {
-    patiently(&format!("{pool} has one disk of more than {bytes} bytes"), || {
+    eventually(&format!("{pool} has one disk of more than {bytes} bytes"), || {
         let listed: Value = volumes::cairn(cluster, "disk list")?;
         let disks = listed["disks"].as_array().into_iter().flatten();
         let sizes: Vec<Option<u64>> = disks
