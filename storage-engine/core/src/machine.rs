@@ -53,11 +53,6 @@ use crate::time::Timestamp;
 /// have under way.
 const LOCAL_MESSAGES_MAX: u32 = 1 << 22;
 
-/// A frame on its way to the disk.
-struct Writing {
-    since: Timestamp,
-}
-
 /// A core that serves.
 struct Running {
     context: DiskContext,
@@ -74,7 +69,8 @@ struct Running {
     /// The volume that each open device is of.
     devices: BTreeMap<crate::event::DeviceId, GroupId>,
     dirty: dirty::Dirty,
-    writing: BTreeMap<IoId, Writing>,
+    /// The submission time of each log frame in flight.
+    writing: BTreeMap<IoId, Timestamp>,
     /// When the oldest record that waits for a frame came.
     queued_since: Option<Timestamp>,
     /// Commands that are done when a record is durable.
@@ -147,11 +143,8 @@ impl Core {
     #[cfg(feature = "mutations")]
     pub fn with_mutation(config: CoreConfig, mutation: Option<crate::mutation::Mutation>) -> Self {
         Self {
-            config,
             seeded: Seeded::with(mutation),
-            memory: Arc::new(Heap),
-            superblock: None,
-            phase: Phase::New,
+            ..Self::new(config)
         }
     }
 
@@ -240,20 +233,21 @@ impl Core {
         }
     }
 
-    /// The map of a local group, once the core serves: for checks.
-    pub fn map(&self, group: GroupId) -> Option<&BlockMap> {
+    fn running(&self) -> Option<&Running> {
         match &self.phase {
-            Phase::Running(running) => running.groups.get(&group).map(Group::map),
+            Phase::Running(running) => Some(running),
             _ => None,
         }
     }
 
+    /// The map of a local group, once the core serves: for checks.
+    pub fn map(&self, group: GroupId) -> Option<&BlockMap> {
+        self.running()?.groups.get(&group).map(Group::map)
+    }
+
     /// The members of a local group, once the core serves: for checks.
     pub fn membership(&self, group: GroupId) -> Option<&Membership> {
-        match &self.phase {
-            Phase::Running(running) => running.groups.get(&group).map(|own| own.members.applied()),
-            _ => None,
-        }
+        self.running()?.groups.get(&group).map(|own| own.members.applied())
     }
 
     /// Whether a local group hibernates: for checks.
@@ -263,10 +257,7 @@ impl Core {
 
     /// Why a replica has stopped that is not dropped yet, if one has: for checks.
     pub fn lost_replica(&self) -> Option<&str> {
-        match &self.phase {
-            Phase::Running(running) => running.lost.values().next().map(|lost| lost.reason.as_str()),
-            _ => None,
-        }
+        self.running()?.lost.values().next().map(|lost| lost.reason.as_str())
     }
 
     /// Whether the log has a damaged header that is not cut off yet: for checks.
@@ -281,24 +272,17 @@ impl Core {
 
     /// The lease of a local group: for checks.
     pub fn lease(&self, group: GroupId) -> Option<LeaseStatus> {
-        match &self.phase {
-            Phase::Running(running) => {
-                let group = running.groups.get(&group)?;
-                Some(LeaseStatus {
-                    term: Term(group.term()),
-                    until: group.lease_end(&running.context),
-                })
-            }
-            _ => None,
-        }
+        let running: &Running = self.running()?;
+        let group = running.groups.get(&group)?;
+        Some(LeaseStatus {
+            term: Term(group.term()),
+            until: group.lease_end(&running.context),
+        })
     }
 
     /// What is under way, once the core serves.
     pub fn load(&self) -> Option<Load> {
-        match &self.phase {
-            Phase::Running(running) => Some(running.load()),
-            _ => None,
-        }
+        self.running().map(Running::load)
     }
 
     /// The client requests in flight for one volume: for checks.
@@ -711,13 +695,13 @@ impl Running {
         {
             return;
         }
-        let Some(writing) = self.writing.remove(&io) else {
+        let Some(submitted) = self.writing.remove(&io) else {
             if !self.growth.written(&mut self.context, &mut self.scrub.superblocks, io) {
                 self.scrub.superblocks.written(&mut self.context, io);
             }
             return;
         };
-        self.context.measured(Stage::Disk, writing.since);
+        self.context.measured(Stage::Disk, submitted);
         let Some(records) = self.context.log.completed(io) else {
             return;
         };
@@ -873,12 +857,7 @@ impl Running {
                     group.catch_up.portion_placed(portion.ticket, portion.payload_block);
                 }
             }
-            self.writing.insert(
-                write.io,
-                Writing {
-                    since: self.context.now,
-                },
-            );
+            self.writing.insert(write.io, self.context.now);
             self.context.measured(Stage::Queue, since);
             self.context.io.emit(Effect::Write {
                 io: write.io,

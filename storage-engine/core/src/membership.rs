@@ -254,6 +254,10 @@ mod tests {
         Membership::of(&numbers.iter().copied().map(member).collect::<Vec<_>>())
     }
 
+    fn refusal(members: &Membership, change: &MemberChange) -> String {
+        members.check(change).unwrap_err().to_string()
+    }
+
     fn voters(members: &Membership) -> Vec<u64> {
         members.voters.iter().map(|member| member.replica.get()).collect()
     }
@@ -293,36 +297,20 @@ mod tests {
             disk: DiskId::from_bytes([9; 16]),
             ..member(3)
         });
-        assert!(
-            members
-                .check(&again)
-                .is_err_and(|why| why.to_string().contains("above 3"))
-        );
+        assert!(refusal(&members, &again).contains("above 3"));
         assert!(members.check(&MemberChange::Promote(ReplicaId(3))).is_err());
     }
 
     #[test]
     fn strangers_doubles_and_the_last_voter_are_refused() {
         let members = of(&[1]);
-        assert!(
-            members
-                .check(&MemberChange::Remove(ReplicaId(1)))
-                .is_err_and(|why| why.to_string().contains("last voter"))
-        );
-        assert!(
-            members
-                .check(&MemberChange::Remove(ReplicaId(7)))
-                .is_err_and(|why| why.to_string().contains("members are 1"))
-        );
+        assert!(refusal(&members, &MemberChange::Remove(ReplicaId(1))).contains("last voter"));
+        assert!(refusal(&members, &MemberChange::Remove(ReplicaId(7))).contains("members are 1"));
         assert!(members.check(&MemberChange::Promote(ReplicaId(7))).is_err());
         let same_disk = MemberChange::AddLearner(Member {
             disk: member(1).disk,
             ..member(7)
         });
-        assert!(
-            members
-                .check(&same_disk)
-                .is_err_and(|why| why.to_string().contains("holds replica 1"))
-        );
+        assert!(refusal(&members, &same_disk).contains("holds replica 1"));
     }
 }

@@ -173,8 +173,7 @@ impl Limiter {
 
     /// The next request that may go now, if there is one.
     pub(super) fn release(&mut self, now: Timestamp) -> Option<Held> {
-        let next = self.held.pop_front();
-        let Some(next) = next else {
+        let Some(next) = self.held.pop_front() else {
             self.due = None;
             return None;
         };
@@ -221,6 +220,12 @@ mod tests {
         }
     }
 
+    fn limited(iops: Option<u64>, bytes_per_s: Option<u64>, burst_ms: u32) -> Limiter {
+        let mut limiter = Limiter::default();
+        limiter.set(Timestamp::from_nanos(0), limits(iops, bytes_per_s, burst_ms));
+        limiter
+    }
+
     fn read(length: u32, tag: u64, at: u64) -> Held {
         Held {
             device: DeviceId(1),
@@ -259,8 +264,7 @@ mod tests {
     #[test]
     fn ten_seconds_of_requests_are_what_was_allowed() {
         for (iops, burst_ms) in [(10, 0), (100, 100), (1000, 100), (33_333, 100), (1000, 0), (1000, 2000)] {
-            let mut limiter = Limiter::default();
-            limiter.set(Timestamp::from_nanos(0), limits(Some(iops), None, burst_ms));
+            let mut limiter = limited(Some(iops), None, burst_ms);
             let gone = run(&mut limiter, std::iter::repeat(4096), 32, 10 * SECOND).len() as u64;
             let allowed = iops * 10 + (iops * u64::from(burst_ms) / 1000).max(1);
             assert!(
@@ -273,8 +277,7 @@ mod tests {
     #[test]
     fn ten_seconds_of_bytes_are_what_was_allowed_whatever_the_requests() {
         for length in [512, 4096, 1 << 20, 8 << 20] {
-            let mut limiter = Limiter::default();
-            limiter.set(Timestamp::from_nanos(0), limits(None, Some(50 << 20), 100));
+            let mut limiter = limited(None, Some(50 << 20), 100);
             let gone = run(&mut limiter, std::iter::repeat(length), 16, 10 * SECOND).len() as u64 * u64::from(length);
             let allowed = (500 << 20) + (5 << 20);
             assert!(
@@ -286,8 +289,7 @@ mod tests {
 
     #[test]
     fn large_requests_wait_for_their_own_cost_and_small_ones_behind_them_wait_too() {
-        let mut limiter = Limiter::default();
-        limiter.set(Timestamp::from_nanos(0), limits(None, Some(1 << 20), 0));
+        let mut limiter = limited(None, Some(1 << 20), 0);
         let lengths = [1 << 20, 4096, 4096, 2 << 20, 512];
         let gone = run(
             &mut limiter,
@@ -304,9 +306,8 @@ mod tests {
 
     #[test]
     fn a_change_holds_at_once_for_those_that_wait() {
-        let mut limiter = Limiter::default();
-        let at = |nanos| Timestamp::from_nanos(nanos);
-        limiter.set(at(0), limits(Some(10), None, 0));
+        let mut limiter = limited(Some(10), None, 0);
+        let at = Timestamp::from_nanos;
         assert!(
             limiter.admit(read(512, 1, 0)).is_some(),
             "an idle volume serves one at once"
@@ -326,8 +327,7 @@ mod tests {
 
     #[test]
     fn flush_is_free_and_what_has_no_payload_costs_no_bytes() {
-        let mut limiter = Limiter::default();
-        limiter.set(Timestamp::from_nanos(0), limits(Some(10), Some(1 << 20), 0));
+        let mut limiter = limited(Some(10), Some(1 << 20), 0);
         let ask = |limiter: &mut Limiter, op| {
             let held = Held { op, ..read(0, 9, 0) };
             limiter.admit(held).is_some()
@@ -360,8 +360,7 @@ mod tests {
         fn no_stretch_of_time_sees_more_than_is_allowed(
             lengths in prop::collection::vec(1_u32..3_000_000, 20..120), rate in 1_u64 << 20..1 << 26, burst_ms in 0_u32..500
         ) {
-            let mut limiter = Limiter::default();
-            limiter.set(Timestamp::from_nanos(0), limits(None, Some(rate), burst_ms));
+            let mut limiter = limited(None, Some(rate), burst_ms);
             let gone = run(&mut limiter, lengths.into_iter(), 8, u64::MAX / 2);
             for (first, (from, ..)) in gone.iter().enumerate() {
                 let (mut bytes, mut largest) = (0_u128, 0_u128);

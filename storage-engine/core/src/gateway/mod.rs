@@ -71,8 +71,7 @@ use crate::time::Timestamp;
 use attachment::Attachment;
 use cipher::Seal;
 use limit::{Held, Limiter};
-use plan::EdgeBlock;
-use plan::RequestPiece;
+use plan::{EdgeBlock, RequestPiece};
 use ranges::{Range, RangeLocks};
 
 /// The number of a request that wants no reply, and of a reply that answers none.

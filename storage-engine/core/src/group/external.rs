@@ -187,12 +187,7 @@ impl External {
         let Some(delivered) = self.delivered else {
             return;
         };
-        let (due, waiting) = std::mem::take(&mut self.barriers)
-            .into_iter()
-            .partition(|(at, _)| *at <= delivered);
-        self.barriers = waiting;
-        let due: Vec<(u64, Origin)> = due;
-        for (_, origin) in due {
+        for (_, origin) in self.barriers.extract_if(.., |(at, _)| *at <= delivered) {
             if let Origin::Command(id) = origin {
                 context.end_command(id, Ok(CommandReply::Done));
             }

@@ -101,6 +101,12 @@ mod tests {
         Timestamp::from_nanos(nanos)
     }
 
+    fn begun(term: u64) -> Lease {
+        let mut lease = Lease::default();
+        lease.begin(term);
+        lease
+    }
+
     /// Replica 1 leads `voters` of them.
     fn held(lease: &Lease, term: u64, voters: u64, now: u64) -> Option<Timestamp> {
         lease.held_since(term, (2..=voters).map(ReplicaId), at(now))
@@ -108,8 +114,7 @@ mod tests {
 
     #[test]
     fn a_lease_needs_a_majority_of_answers() {
-        let mut lease = Lease::default();
-        lease.begin(7);
+        let mut lease = begun(7);
         assert_eq!(held(&lease, 7, 3, 9), None);
         lease.answered(7, ReplicaId(2), at(5));
         assert_eq!(held(&lease, 7, 3, 9), Some(at(5)));
@@ -125,8 +130,7 @@ mod tests {
             for draw in 0..3_u64.pow(5) {
                 let stamps: Vec<u64> = (0..5).map(|other| draw / 3_u64.pow(other) % 3).collect();
                 let answers = || (2..=voters).zip(stamps.iter().copied()).filter(|answer| answer.1 > 0);
-                let mut lease: Lease = Lease::default();
-                lease.begin(7);
+                let mut lease = begun(7);
                 answers().for_each(|(replica, stamp)| lease.answered(7, ReplicaId(replica), at(stamp)));
                 let has_quorum =
                     |since: &u64| 1 + answers().filter(|answer| answer.1 >= *since).count() as u64 > voters / 2;
@@ -137,8 +141,7 @@ mod tests {
 
     #[test]
     fn answers_of_another_term_and_older_stamps_do_not_count() {
-        let mut lease = Lease::default();
-        lease.begin(7);
+        let mut lease = begun(7);
         lease.answered(6, ReplicaId(2), at(5));
         assert_eq!(held(&lease, 7, 3, 9), None);
         lease.answered(7, ReplicaId(2), at(5));
@@ -149,8 +152,7 @@ mod tests {
 
     #[test]
     fn a_transfer_voids_the_lease_for_the_rest_of_the_term() {
-        let mut lease = Lease::default();
-        lease.begin(7);
+        let mut lease = begun(7);
         lease.answered(7, ReplicaId(2), at(5));
         lease.revoke(Seeded::default());
         lease.answered(7, ReplicaId(2), at(8));
@@ -162,15 +164,12 @@ mod tests {
 
     #[test]
     fn a_single_replica_needs_nobody() {
-        let mut lease = Lease::default();
-        lease.begin(6);
-        assert_eq!(held(&lease, 6, 1, 4), Some(at(4)));
+        assert_eq!(held(&begun(6), 6, 1, 4), Some(at(4)));
     }
 
     #[test]
     fn an_even_number_of_voters_needs_more_than_half() {
-        let mut lease = Lease::default();
-        lease.begin(6);
+        let mut lease = begun(6);
         lease.answered(6, ReplicaId(2), at(5));
         assert_eq!(held(&lease, 6, 4, 9), None);
         lease.answered(6, ReplicaId(3), at(4));
@@ -180,8 +179,7 @@ mod tests {
 
     #[test]
     fn a_learner_holds_no_lease() {
-        let mut lease = Lease::default();
-        lease.begin(6);
+        let mut lease = begun(6);
         lease.answered(6, ReplicaId(4), at(8));
         assert_eq!(held(&lease, 6, 3, 9), None);
         lease.answered(6, ReplicaId(2), at(5));

@@ -230,24 +230,19 @@ fn raft_config(replica: ReplicaId, applied: u64, context: &DiskContext) -> Confi
     }
 }
 
-impl Recovered {
-    fn raft_config(&self, context: &DiskContext) -> Config {
-        raft_config(self.replica, self.applied, context)
-    }
-}
-
 impl Group {
     /// Starts a replica from what its log holds.
     pub(crate) fn start(found: Recovered, is_new: bool, context: &DiskContext) -> Result<Self, CommandError> {
+        let config: Config = raft_config(found.replica, found.applied, context);
         Ok(Self {
             replica: found.replica,
             counted_to: found.kept_to(),
             created_sequence: if is_new { u64::MAX } else { found.created_sequence },
             election: election::Election::new(is_new && found.is_founder(), context.now),
             comparing: compare::Comparing::start(&found),
-            node: raft_node(&found.raft_config(context), found.log, &found.membership)?,
+            node: raft_node(&config, found.log, &found.membership)?,
             heard: exchange::HeardStamp::default(),
-            proposals: proposals::Proposals::new(),
+            proposals: proposals::Proposals::default(),
             persistence: ready::Persistence::default(),
             applied: apply::Applied::new(found.applied, found.applied_term),
             early_acks: early_ack::EarlyAcks::default(),

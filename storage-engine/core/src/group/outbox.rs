@@ -11,8 +11,7 @@ use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_format::entry::{BlockCrcs, EntryHeader};
 use cairn_format::peer::{PeerEntry, RaftMessage, RepairSource};
 
-use super::storage::payload_blocks;
-use super::storage::{GroupLog, LogEntry};
+use super::storage::{GroupLog, LogEntry, payload_blocks};
 use crate::disk::joint_read::PiecePlace;
 use crate::disk::repair::loss::Loss;
 

@@ -1,20 +1,17 @@
 //! Proposals: appends entries to a leader's log, and remembers who waits for each.
 
-use std::ops::Range;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use cairn_api::ids::{Epoch, LogIndex, ReplicaId, Term};
 use cairn_api::units::BLOCK_BYTES;
-use cairn_format::entry::EntryHeader;
-use cairn_format::entry::EntryId;
+use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::member::MEMBERS_MAX;
 use cairn_format::peer::GatewayResult;
 
 use super::Group;
 use crate::disk::{DiskContext, Origin};
-use crate::event::GroupSpec;
-use crate::event::{CommandError, Stage};
+use crate::event::{CommandError, GroupSpec, Stage};
 use crate::pace::throttle::Kind;
 use crate::ring::Ring;
 use crate::time::Timestamp;
@@ -48,6 +45,7 @@ pub(super) struct Proposal {
 }
 
 /// A leader's proposals that somebody waits for, by their indices.
+#[derive(Default)]
 pub(super) struct Proposals {
     waiting: Ring<Proposal>,
     /// The replication time of entries up to here has been reported.
@@ -64,13 +62,6 @@ impl Proposal {
 }
 
 impl Proposals {
-    pub(super) fn new() -> Self {
-        Self {
-            waiting: Ring::new(),
-            measured_to: 0,
-        }
-    }
-
     pub(super) const fn begin_leading(&mut self, last_index: u64) {
         self.measured_to = last_index;
     }
@@ -211,13 +202,7 @@ impl Group {
         for proposal in std::mem::take(&mut self.proposals.waiting).into_values() {
             match proposal.origin {
                 Origin::Command(id) => context.end_command(id, Err(CommandError::Uncertain)),
-                origin => {
-                    context.reply(
-                        self.spec.group,
-                        origin,
-                        GatewayResult::NotLeader { leader: self.leader() },
-                    );
-                }
+                origin => self.refuse_not_leading(context, origin),
             }
         }
     }

@@ -174,25 +174,21 @@ impl Group {
         if !self.may_propose(context, origin) {
             return;
         }
-        let reply = match step {
+        match step {
             BarrierStep::Take(snapshot) if self.write_barrier.release(token, term, now) => {
                 match self.refuse_snapshot(snapshot) {
-                    Some(problem) => Err(problem),
+                    Some(problem) => context.refuse(id, problem),
                     None if self.map.snapshot(snapshot).is_some() => {
-                        Err(format!("snapshot {snapshot} was made before, by another attempt"))
+                        context.refuse(id, format!("snapshot {snapshot} was made before, by another attempt"));
                     }
-                    None => {
-                        let header = EntryHeader::SnapshotCreate { snapshot };
-                        return self.propose(context, origin, &header, Bytes::new());
-                    }
+                    None => self.propose(context, origin, &EntryHeader::SnapshotCreate { snapshot }, Bytes::new()),
                 }
             }
-            BarrierStep::Take(_) => Err("the writes are not held any more: begin again".to_owned()),
-            _ if self.is_external() => Err("the meta group holds no writes back".to_owned()),
-            _ if self.write_barrier.hold(token, term, now) => Ok(CommandReply::Done),
-            _ => Err("the writes are held for another snapshot: ask again".to_owned()),
-        };
-        context.end_command(id, reply.map_err(CommandError::Refused));
+            BarrierStep::Take(_) => context.refuse(id, "the writes are not held any more: begin again"),
+            _ if self.is_external() => context.refuse(id, "the meta group holds no writes back"),
+            _ if self.write_barrier.hold(token, term, now) => context.end_command(id, Ok(CommandReply::Done)),
+            _ => context.refuse(id, "the writes are held for another snapshot: ask again"),
+        }
     }
 
     /// Serves a request about recovery points or a revert.

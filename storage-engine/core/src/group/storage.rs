@@ -10,8 +10,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use cairn_api::ids::{LogIndex, ReplicaId, Term};
 use cairn_api::units::BLOCK_BYTES;
-use cairn_format::entry::BlockCrcs;
-use cairn_format::entry::EntryId;
+use cairn_format::entry::{BlockCrcs, EntryId};
 use cairn_format::member::Member;
 use cairn_format::volume_state::VolumeState;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
@@ -566,15 +565,19 @@ pub(super) fn payload_blocks(header: &Bytes) -> Result<u32, ()> {
 mod tests {
     use super::*;
 
+    fn location(frame_offset: u64, payload_block: u64) -> Location {
+        Location {
+            frame_offset,
+            payload_block,
+        }
+    }
+
     fn entry(term: u64, frame_offset: u64) -> LogEntry {
         LogEntry {
             term,
             header: Bytes::from_static(b"h"),
             payload: Bytes::from_static(b"p"),
-            location: Some(Location {
-                frame_offset,
-                payload_block: 1,
-            }),
+            location: Some(location(frame_offset, 1)),
         }
     }
 
@@ -684,23 +687,9 @@ mod tests {
                 ..entry(6, 0)
             },
         );
-        log.place(
-            BASE + 2,
-            5,
-            Location {
-                frame_offset: 7,
-                payload_block: 7,
-            },
-        );
+        log.place(BASE + 2, 5, location(7, 7));
         assert_eq!(log.get(BASE + 2).unwrap().location, None);
-        log.place(
-            BASE + 2,
-            6,
-            Location {
-                frame_offset: 700,
-                payload_block: 9,
-            },
-        );
+        log.place(BASE + 2, 6, location(700, 9));
         log.release_payload(BASE + 1..=BASE + 2);
         let placed = log.get(BASE + 2).unwrap();
         assert_eq!((placed.location.unwrap().payload_block, placed.payload.len()), (9, 0));

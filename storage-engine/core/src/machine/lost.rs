@@ -20,8 +20,7 @@
 
 use std::time::Duration;
 
-use cairn_api::ids::Term;
-use cairn_api::ids::{GroupId, LogIndex};
+use cairn_api::ids::{GroupId, LogIndex, Term};
 use cairn_format::peer::{RaftKind, RaftMessage};
 
 use super::Running;

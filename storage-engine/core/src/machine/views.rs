@@ -2,23 +2,17 @@
 
 use cairn_api::ids::GroupId;
 
-use super::{Core, Phase};
+use super::Core;
 use crate::group::ReplicaView;
 
 impl Core {
     /// A local replica, once the disk is read.
     pub fn replica(&self, group: GroupId) -> Option<ReplicaView<'_>> {
-        match &self.phase {
-            Phase::Running(running) => running.groups.get(&group).map(ReplicaView),
-            _ => None,
-        }
+        self.running()?.groups.get(&group).map(ReplicaView)
     }
 
     /// All local replicas; `None` until the disk is read.
     pub fn replicas(&self) -> Option<impl Iterator<Item = ReplicaView<'_>>> {
-        match &self.phase {
-            Phase::Running(running) => Some(running.groups.values().map(ReplicaView)),
-            _ => None,
-        }
+        Some(self.running()?.groups.values().map(ReplicaView))
     }
 }

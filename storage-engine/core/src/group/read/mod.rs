@@ -345,10 +345,8 @@ impl Group {
             .map(|disk| context.link_delay(disk));
         let timeout: Duration = context.config.timing.election_timeout() + delay.unwrap_or_default();
         let now = context.now;
-        let is_old = |waiting: &Confirming| now.since(waiting.since) > timeout;
-        let (old, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.reads.confirming).into_iter().partition(is_old);
-        self.reads.confirming = waiting;
-        for read in old {
+        let is_old = |waiting: &mut Confirming| now.since(waiting.since) > timeout;
+        for read in self.reads.confirming.extract_if(.., is_old) {
             context.reply(self.spec.group, read.origin, GatewayResult::Retry);
         }
     }
