@@ -8,46 +8,46 @@ use cairn_format::superblock::Geometry;
 
 use crate::capacity::{needed_segments, spare_segments};
 
-/// A core's identity, place and bounds.
+/// The configuration of a core, the state machine that runs one disk: its identity, timeouts and limits.
 #[derive(Clone, Debug)]
 pub struct CoreConfig {
-    /// The cluster it belongs to.
+    /// The cluster that the disk belongs to.
     pub cluster: ClusterId,
-    /// The node it runs on.
+    /// The node that the core runs on.
     pub node: NodeId,
-    /// The disk it owns: its address.
+    /// The disk that the core owns. Peers address the core by this id.
     pub disk: DiskId,
     /// The disk's layout.
     pub geometry: Geometry,
-    /// Seeds the election time-outs; everything else is deterministic by itself.
+    /// The seed of the randomized election timeouts. Nothing else in a core is random.
     pub seed: u64,
-    /// Clocks.
+    /// Tick length and timeouts.
     pub timing: Timing,
-    /// Bounds.
+    /// Resource limits and tuning.
     pub limits: Limits,
 }
 
-/// Periods, all on the driver's monotonic clock.
+/// A core's timeouts and intervals, all measured on the driver's monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Raft's tick.
+    /// The length of one Raft tick.
     pub tick: Duration,
     /// Ticks between heartbeats of a leader.
     pub heartbeat_ticks: u32,
-    /// Ticks without a leader before a follower may campaign; its own time-out is drawn from one to one and a half times
-    /// this. A follower grants nobody else its vote before.
+    /// Ticks without a leader before a follower may campaign or vote for another candidate. Its own election timeout is
+    /// drawn from one to one and a half times this.
     pub election_ticks: u32,
-    /// A gateway looks for another leader when a request has had no answer for so long.
+    /// A gateway looks for another leader when a request is unanswered for this long.
     pub request_timeout: Duration,
-    /// A holder that was not heard from for so long no longer keeps others from attaching.
+    /// After this long without contact, the holder of a volume's attachment stops blocking others from attaching.
     pub holder_timeout: Duration,
     /// Ticks without a request after which a group hibernates.
     pub idle_ticks: u32,
 }
 
 impl Default for Timing {
-    /// A leader's death is noticed after 1 to 1.5 s, which leaves room for the vote and the gateway's reattachment
-    /// below 3 s, and is ten times what a stalled disk flush usually takes.
+    /// A failed leader is detected in 1 to 1.5 s. That leaves time for the election and the gateway's reattachment
+    /// within 3 s, and is ten times a typical stall of a disk flush.
     fn default() -> Self {
         Self {
             tick: Duration::from_millis(50),
@@ -66,96 +66,99 @@ impl Timing {
         self.tick * self.election_ticks
     }
 
-    /// How long after hearing from a leader a follower grants no vote by its clock, even if it has forgotten that leader.
+    /// How long after hearing from a leader a follower refuses votes by its clock, even if it has forgotten that
+    /// leader.
     ///
-    /// An election timeout counts whole ticks, the first of which may come at once. This is two ticks less, so it delays no election.
+    /// An election timeout counts whole ticks, the first of which may come at once. This is two ticks less, so it
+    /// delays no election.
     pub fn promise(&self) -> Duration {
         self.tick * self.election_ticks.saturating_sub(2)
     }
 
-    /// How long a leader may serve reads after the moment it sent what a majority has answered. It is a tenth less than what the
-    /// followers promise, for clocks that run at different rates.
+    /// How long a leader may serve reads after sending a message that a quorum has answered. It is a tenth less than
+    /// the followers refuse votes for ([`Self::promise`]), to allow for clock drift.
     pub fn lease(&self) -> Duration {
         let promise: Duration = self.promise();
         promise - promise / 10
     }
 }
 
-/// Bounds on what a core holds.
+/// A core's resource limits and tuning.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Bytes queued to one peer beyond which all payload for it waits. A third of this is the usual window of a sender.
+    /// Payload for a peer waits once this many bytes are queued to it. A sender's usual window is a third of this.
     pub link_bytes_max: usize,
-    /// The windows that this disk grants to its peers, together.
+    /// The sum of the flow-control windows that this disk grants to its peers.
     pub receive_bytes_max: usize,
-    /// Bytes queued at the disk beyond which new writes are asked to come again.
+    /// New writes are told to retry while more than this many bytes are queued for the disk's log.
     pub log_bytes_max: u64,
     /// Entry headers of one group kept in memory once they are applied; older ones are read back from the log.
     pub headers_kept_max: usize,
-    /// Groups take turns at the disk. If not, what they write goes out in the order in which it came, and one with a deep
-    /// queue keeps all others waiting: for measuring the difference.
+    /// Whether groups share the disk by fair queueing. If not, writes are FIFO, and one deep queue delays all others.
+    /// It is turned off only to measure the difference.
     pub is_fair: bool,
     /// Move leadership to the node where the volume is used.
     pub move_leadership: bool,
-    /// How the disk is read through for damage.
+    /// The rate and interval of scrubbing.
     pub scrub: ScrubSettings,
-    /// Applied entries of one group that stay in its Raft log; who needs older ones is given the volume's state instead. 0 for
-    /// all there ever were.
+    /// The applied entries that a group keeps in its Raft log; 0 keeps all. A follower that needs older ones gets a
+    /// state transfer instead.
     pub log_kept_max: u64,
-    /// A leader keeps more entries for a voter that lacks them, up to so much payload, as far as the disk's log has them.
+    /// For a lagging voter, a leader keeps more entries, up to this much payload, if the disk's log still has them.
     pub log_lacked_bytes_max: u64,
-    /// Bytes a second that the replicas of this disk receive of such states; 0 for as many as come.
+    /// The rate at which this disk receives state transfers, in bytes per second; 0 for unlimited.
     pub catch_up_rate: u64,
-    /// Bytes a second that clones led on this disk copy from their bases; 0 for as many as there are.
+    /// The rate at which clones led on this disk copy from their bases, in bytes per second; 0 for unlimited.
     pub flatten_rate: u64,
     /// When checkpoints are made and space is collected.
     pub space: SpaceSettings,
-    /// When parts of volumes are put in order on the disk.
+    /// When fragmented ranges of volumes are defragmented.
     pub ordering: OrderingSettings,
     /// How long writes that need new blocks wait on a full disk before they are refused.
     pub full_wait: Duration,
-    /// Bytes of memory that the maps of all volumes on the disk take; what was not used lately is read back when it is needed.
-    /// 0 for no limit.
+    /// The memory limit for the block maps of all volumes on the disk; 0 for none. Leaves that were not used recently
+    /// are evicted, and read back on demand.
     pub map_bytes_max: u64,
-    /// Nothing is written to the disk, and nobody is answered, until the driver allows it ([`crate::event::Command::Open`]).
+    /// Whether the core neither writes nor replies until its driver sends [`crate::event::Command::Open`].
     pub asks_to_open: bool,
-    /// Whether replicas are compared, until [`crate::event::Command::SetComparison`] says.
+    /// Whether replicas are compared. [`crate::event::Command::SetComparison`] overrides this.
     pub comparison: ComparisonMode,
 }
 
-/// Whether a disk's leaders compare their followers. Every engine must know the messages first.
+/// Whether a disk's leaders check that their followers have the same content. All engines must support that first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ComparisonMode {
-    /// The control plane has not said yet. Nothing is compared, and no replica is promoted or removed.
+    /// The control plane has not set the mode yet. Nothing is compared, and no replica is promoted or removed.
     Unknown,
-    /// An engine is too old.
+    /// Replicas are not compared, because an engine is too old.
     Off,
-    /// They do.
+    /// Leaders compare their followers with themselves.
     On,
 }
 
-/// When checkpoints are made and space is collected. What is not set follows from the size of the disk.
+/// Checkpoint and garbage collection settings. Those that are unset are derived from the size of the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SpaceSettings {
-    /// A checkpoint is made when the log is in more segments than this: what a start reads through, and what followers may lag
-    /// behind before they are brought up from the map.
+    /// A checkpoint is made when the log spans more segments than this. It bounds how much log recovery replays, and
+    /// how far a follower may lag before it needs a state transfer.
     pub window_segments_max: Option<u32>,
-    /// Segments that are kept free: with fewer, collection begins.
+    /// The low watermark: garbage collection starts when fewer segments than this are free.
     pub free_segments_low: Option<u32>,
-    /// The address zones into which collection sorts what it moves, as far as segments are long enough for them.
+    /// The number of address zones into which garbage collection sorts relocated blocks, if segments are large enough.
     pub zones: Option<u32>,
     /// Whether freed segments are discarded on the device ([`crate::event::Effect::Discard`]).
     pub discards: bool,
 }
 
 impl SpaceSettings {
-    /// Beyond what writers must find free, the burst pool: the spare segments, and a sixteenth of a small disk, at least 2 segments, or
-    /// a hundredth of a large one. What is kept free cannot hold garbage, and so makes collection move more.
+    /// The low watermark of garbage collection. By default it is what writers need free, plus the burst pool: the spare
+    /// segments, and a sixteenth of a small disk (at least 2 segments) or a hundredth of a large one. A higher one
+    /// leaves less space for garbage, so collection copies more.
     pub fn free_segments_low(&self, geometry: &Geometry) -> usize {
         self.low_with(geometry, (geometry.segment_count as usize / 16).clamp(2, 256))
     }
 
-    /// The same for a disk that is nearly full, and so needs the room for garbage: a hundredth, however small it is.
+    /// The low watermark of a nearly full disk, which needs the space for garbage. Its burst pool is a hundredth.
     pub(crate) fn free_segments_low_min(&self, geometry: &Geometry) -> usize {
         self.low_with(geometry, 2)
     }
@@ -167,17 +170,17 @@ impl SpaceSettings {
     }
 }
 
-/// When parts of volumes that lie in many pieces on the disk are put in order.
+/// When ranges of a volume that are fragmented on the disk are rewritten in address order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OrderingSettings {
-    /// As often as clients read a part in pieces, on average, before that is done; 0 for never.
+    /// The average number of fragmented client reads of a range before it is defragmented; 0 for never.
     pub after_reads: u32,
-    /// Blocks of the shortest read that counts.
+    /// Reads of fewer blocks than this do not trigger defragmentation.
     pub read_blocks_min: u64,
 }
 
 impl Default for OrderingSettings {
-    /// Reads of 128 KiB, as a kernel reads ahead, count; and no more than a quarter of what clients read so is written again.
+    /// Reads count from 128 KiB, the kernel's readahead. At most a quarter of what they read is rewritten.
     fn default() -> Self {
         Self {
             after_reads: 4,
@@ -186,17 +189,17 @@ impl Default for OrderingSettings {
     }
 }
 
-/// How a disk is read through for damage.
+/// The rate and interval at which a disk is scrubbed for corrupt blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScrubSettings {
-    /// Bytes a second; 0 for only when it is asked for.
+    /// The scrub rate in bytes per second; 0 to scrub only on request.
     pub bytes_per_s: u64,
-    /// From the beginning of one pass to that of the next; a pass that takes longer is followed by the next at once.
+    /// The interval between the starts of two scrub passes. After a pass that takes longer, the next starts at once.
     pub every: Duration,
 }
 
 impl Default for ScrubSettings {
-    /// A disk of 4 TiB in six days, with a hundredth of what it can read.
+    /// The default rate scrubs 4 TiB in six days, with about a hundredth of the disk's throughput.
     fn default() -> Self {
         Self {
             bytes_per_s: 8 << 20,
@@ -229,14 +232,13 @@ impl Default for Limits {
     }
 }
 
-/// Entries kept of a log, unless set otherwise: a follower that restarts finds what it missed in a minute of 1,000 writes a
-/// second.
+/// The default of [`Limits::log_kept_max`]: enough for a follower that was down for a minute at 1,000 write IOPS.
 pub const LOG_KEPT_MAX: u64 = 65_536;
-/// Bytes a second that clones copy, unless set otherwise: a terabyte in nine hours, with little of what a disk can do.
+/// The default rate of flattening clones, in bytes per second: a terabyte in nine hours, which hardly loads a disk.
 pub const FLATTEN_RATE: u64 = 32 << 20;
-/// How long writes wait on a full disk, unless set otherwise: long enough for a trim that is on its way, short enough for a person or a
-/// program that copies.
+/// The default wait of writes on a full disk: long enough for a trim in flight to free space, and short enough for a
+/// person or a program that copies files.
 const FULL_WAIT: Duration = Duration::from_secs(3);
-/// Bytes of memory of the maps of a disk, unless set otherwise: the maps of 128 GiB that were written block by block, or of four times
-/// as much that was written in long runs.
+/// The default memory limit for a disk's block maps. It covers 128 GiB of random 4 KiB writes, or four times as much of
+/// sequential writes.
 pub const MAP_BYTES_MAX: u64 = 512 << 20;

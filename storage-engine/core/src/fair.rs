@@ -25,11 +25,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use cairn_api::ids::GroupId;
 
-/// What a lane may spend more in each of its turns. A few blocks' worth: small against the longest item of 1 MiB, so that a
-/// group with short items gets ahead while one with long items saves up.
+/// The bytes that a lane's deficit grows by in each turn. It is small against the longest item, 1 MiB, so that a group
+/// with short items is served while one with long items accumulates its deficit.
 const QUANTUM_BYTES: u64 = 32 << 10;
 
-/// The room of an emptied lane is kept for the next one, up to so many items.
+/// An emptied lane's buffer is kept for reuse if its capacity is at most this many items.
 const SPARE_ITEMS_MAX: usize = 256;
 
 struct Item<T> {
@@ -41,7 +41,7 @@ struct Item<T> {
 struct Lane<T> {
     items: VecDeque<Item<T>>,
     bytes: u64,
-    /// What it may spend.
+    /// The bytes that the lane may still send under deficit round robin.
     deficit: u64,
 }
 
@@ -55,35 +55,35 @@ impl<T> Lane<T> {
     }
 }
 
-/// Whose next item goes next.
+/// The lane that is served next.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Next {
-    /// The first of those that go ahead.
+    /// A lane that is served out of turn, without being charged.
     Ahead(GroupId),
-    /// The one whose turn it is.
+    /// The lane whose turn it is in the round robin.
     Turn(GroupId),
 }
 
-/// See the module.
+/// A deficit round robin queue with one FIFO lane for each group.
 pub(crate) struct FairQueue<T> {
     lanes: BTreeMap<GroupId, Lane<T>>,
-    /// Lanes whose next item has payload, and the one whose turn it is, which is the first.
+    /// The round robin of lanes whose next item has payload. The first one has the turn.
     turns: VecDeque<GroupId>,
-    /// Lanes whose next item has none.
+    /// Lanes that are served out of turn, usually because their next item has no payload.
     ahead: VecDeque<GroupId>,
-    /// The first of `turns` has got its quantum.
+    /// Whether the first lane in `turns` has received its quantum for this turn.
     is_granted: bool,
-    /// So many bytes may still enter in second place.
+    /// The bytes of new lanes' first items that may still jump to second place, after a long item was served.
     overtaking_bytes: u64,
     length: usize,
-    /// Empty.
+    /// An empty buffer for the next new lane, to save an allocation.
     spare: VecDeque<Item<T>>,
-    /// All groups share one lane: for measuring what the lanes are good for.
+    /// Whether all groups share one FIFO lane, to measure what fair queueing gains.
     is_single: bool,
 }
 
 impl<T> FairQueue<T> {
-    /// What waits, in no order.
+    /// All queued items, in no particular order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.lanes
             .values()
@@ -107,12 +107,11 @@ impl<T> FairQueue<T> {
         self.length == 0
     }
 
-    /// Items that wait.
     pub(crate) const fn len(&self) -> usize {
         self.length
     }
 
-    /// Drops those items of a group that `is_void` names.
+    /// Drops the queued items of a group for which `is_void` is true.
     pub(crate) fn forget(&mut self, group: GroupId, mut is_void: impl FnMut(&T) -> bool) {
         let number = self.lane_of(group);
         let Some(lane) = self.lanes.get_mut(&number) else {
@@ -130,7 +129,7 @@ impl<T> FairQueue<T> {
         }
     }
 
-    /// Bytes that a group has waiting.
+    /// The bytes that are queued in a group's lane.
     pub(crate) fn bytes_of(&self, group: GroupId) -> u64 {
         self.lanes.get(&self.lane_of(group)).map_or(0, |lane| lane.bytes)
     }
@@ -139,7 +138,7 @@ impl<T> FairQueue<T> {
         if self.is_single { GroupId(0) } else { group }
     }
 
-    /// Queues an item of `bytes`, which all count.
+    /// Queues an item in its group's lane, at a cost of `bytes`.
     pub(crate) fn push(&mut self, group: GroupId, item: T, bytes: u64, has_payload: bool) {
         let group = self.lane_of(group);
         let has_payload = has_payload || self.is_single;
@@ -166,7 +165,7 @@ impl<T> FairQueue<T> {
         self.length += 1;
     }
 
-    /// The item that goes next. It is the same one until it is taken, unless something is pushed.
+    /// The item that is served next. It stays the same until it is popped, unless something is pushed.
     pub(crate) fn peek(&mut self) -> Option<&T> {
         let (Next::Ahead(group) | Next::Turn(group)) = self.next()?;
         let lane = self.lanes.get(&group)?;
@@ -222,7 +221,7 @@ impl<T> FairQueue<T> {
         Some(taken.item)
     }
 
-    /// Passes the turn on until somebody can pay.
+    /// Advances the round robin to the first lane whose deficit covers its next item.
     fn next(&mut self) -> Option<Next> {
         if let Some(group) = self.ahead.front() {
             return Some(Next::Ahead(*group));

@@ -1,4 +1,4 @@
-//! The core itself: events in, effects out.
+//! The state machine of one disk: takes events, drives its groups, gateways and maintenance, and emits effects.
 
 mod commands;
 mod deadline;
@@ -49,15 +49,15 @@ use crate::mutation::{Seeded, mutated};
 use crate::recovery::{Ready, Recovering, Refusal};
 use crate::time::Timestamp;
 
-/// Messages that the gateways and groups of one core may exchange in one turn: some for each group, and all that clients can
-/// have under way.
+/// The most messages that a core's gateways and groups may exchange in one poll before it counts as a livelock. It
+/// allows some for each group, and all that clients can have in flight.
 const LOCAL_MESSAGES_MAX: u32 = 1 << 22;
 
-/// A core that serves.
+/// The state of a core after recovery.
 struct Running {
     context: DiskContext,
     groups: BTreeMap<GroupId, Group>,
-    /// The number under which each group was last dropped: that number and those below it never come back.
+    /// The id of the last replica of each group that was dropped here. That id and lower ones are never accepted again.
     dropped: BTreeMap<GroupId, ReplicaId>,
     lost: BTreeMap<GroupId, lost::LostReplica>,
     checkpoints: Checkpoints,
@@ -66,16 +66,16 @@ struct Running {
     stalls: stalls::Stalls,
     reviews: ticks::Reviews,
     gateways: BTreeMap<GroupId, Gateway>,
-    /// The volume that each open device is of.
+    /// The volume that each open device belongs to.
     devices: BTreeMap<crate::event::DeviceId, GroupId>,
     dirty: dirty::Dirty,
     /// The submission time of each log frame in flight.
     writing: BTreeMap<IoId, Timestamp>,
-    /// When the oldest record that waits for a frame came.
+    /// When the oldest log record that waits for a frame was queued.
     queued_since: Option<Timestamp>,
-    /// Commands that are done when a record is durable.
+    /// Commands that are answered once a log record is durable, by its group and ticket.
     durable_commands: BTreeMap<(GroupId, Ticket), Vec<CommandId>>,
-    /// Groups whose creation waits for a frame.
+    /// New replicas whose creation record is not in a log frame yet.
     created: BTreeMap<GroupId, Ticket>,
     hand_over: Option<CommandId>,
     scrub: Scrub,
@@ -86,32 +86,32 @@ struct Running {
     flattener: Flattener,
     reverter: Reverter,
     next_tick: Timestamp,
-    /// What is written before all else.
+    /// The checkpoint anchors that must be written before the first log frame.
     anchors: Anchors,
-    /// What recovery found, until the frame that opens the log is durable, and what has come meanwhile. That frame
-    /// vouches for what was read, which the driver has flushed when it opened the disk.
+    /// Recovery's summary and the events that arrive early, kept until the frame that opens the log is durable. That
+    /// frame certifies what recovery has read, which the driver flushed when it opened the disk.
     opening: Option<(RecoverySummary, Vec<Event>)>,
 }
 
 enum Phase {
     New,
     Recovering(Box<Recovering>),
-    /// Everything is read, and the driver is asked whether the disk may be opened.
+    /// Recovery has finished, and the core waits for the driver's permission to write to the disk.
     Asking(Box<Running>),
     Running(Box<Running>),
     Failed,
 }
 
-/// The lease of a replica.
+/// A replica's leader lease, for the simulator's checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseStatus {
     /// The replica's term.
     pub term: Term,
-    /// Until when the group may be read under the lease of that term, by the clock that the core is given; `None` if it may not.
+    /// Until when the replica may serve reads under its lease, by the core's clock; `None` if it may not.
     pub until: Option<Timestamp>,
 }
 
-/// One disk's groups and gateways as a state machine. See [`crate::event`] for the rhythm in which it is driven.
+/// One disk's groups and gateways as a state machine. [`crate::event`] describes how to drive it.
 pub struct Core {
     config: CoreConfig,
     seeded: Seeded,
@@ -139,7 +139,7 @@ impl Core {
         }
     }
 
-    /// A core with a seeded fault, for testing the tests.
+    /// A core with a seeded bug, to check that the simulator detects it.
     #[cfg(feature = "mutations")]
     pub fn with_mutation(config: CoreConfig, mutation: Option<crate::mutation::Mutation>) -> Self {
         Self {
@@ -148,12 +148,12 @@ impl Core {
         }
     }
 
-    /// Where to make payloads, from before the start on.
+    /// Sets the allocator for the payloads that the core produces. Call it before [`Self::start`].
     pub fn use_memory(&mut self, memory: Arc<dyn Memory>) {
         self.memory = memory;
     }
 
-    /// The disk's superblock, to be scrubbed and rewritten. Only for the core of its first region, and before the start.
+    /// Has the core scrub and rewrite the disk's superblock. Call it before the start, and only for the first region.
     pub const fn scrub_superblock(&mut self, superblock: Superblock) {
         self.superblock = Some(superblock);
     }
@@ -198,18 +198,18 @@ impl Core {
         }
     }
 
-    /// Drives what the events changed; composes frames.
+    /// Processes the handled events, and builds the log frames to write.
     pub fn poll(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
         self.answer(now, effects);
         self.settle(now, effects);
     }
 
-    /// The first half of [`Self::poll`]: what peers and clients are told. It may be on its way before the second half begins.
+    /// The first half of [`Self::poll`]: emits messages and replies, which may be sent before the second half.
     pub fn answer(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
         self.run(now, effects, Running::drive);
     }
 
-    /// The second half of [`Self::poll`]: what nobody waits for, and the frames for the disk.
+    /// The second half of [`Self::poll`]: runs background maintenance, and emits the log frames for the disk.
     pub fn settle(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
         self.run(now, effects, Running::settle);
     }
@@ -222,8 +222,8 @@ impl Core {
         }
     }
 
-    /// Brings all leaves of the maps into memory, for checks that look at whole maps; `read` gives so many bytes of the disk from a place
-    /// on. They go again with the next turn.
+    /// Loads all block map leaves, for checks of whole maps. `read` returns the disk's bytes at an offset and length.
+    /// The next poll evicts the leaves again.
     pub fn load_maps(&mut self, read: &mut dyn FnMut(u64, u32) -> bytes::Bytes) {
         if let Phase::Running(running) = &mut self.phase {
             for (number, group) in &mut running.groups {
@@ -255,12 +255,12 @@ impl Core {
         matches!(&self.phase, Phase::Running(running) if running.groups.get(&group).is_some_and(Group::is_hibernating))
     }
 
-    /// Why a replica has stopped that is not dropped yet, if one has: for checks.
+    /// For checks: why a replica has stopped after losing a map page, if there is one that is not dropped yet.
     pub fn lost_replica(&self) -> Option<&str> {
         self.running()?.lost.values().next().map(|lost| lost.reason.as_str())
     }
 
-    /// Whether the log has a damaged header that is not cut off yet: for checks.
+    /// For checks: whether the log has a corrupt frame header that is not truncated yet.
     pub fn has_damaged_log(&self) -> bool {
         matches!(&self.phase, Phase::Running(running) if running.context.checkpoint_needs.damaged_frame().is_some())
     }
@@ -280,7 +280,7 @@ impl Core {
         })
     }
 
-    /// What is under way, once the core serves.
+    /// Counts of the work in flight; `None` unless the core is running.
     pub fn load(&self) -> Option<Load> {
         self.running().map(Running::load)
     }
@@ -293,14 +293,14 @@ impl Core {
         }
     }
 
-    /// Whether volumes are held for clients of this core, or are being given back.
+    /// Whether any gateway of this core has clients, or has not finished detaching its volume.
     pub fn holds_volumes(&self) -> bool {
         matches!(&self.phase, Phase::Running(running) if running.gateways.values().any(|gateway| !gateway.is_idle()))
     }
 
-    /// All connections to clients and peers are closed, and the core starts no more writes for volumes. It is asked after each turn from
-    /// then on, and returns whether it can stop, which it does after some seconds at the latest.
-    /// An earlier stop is safe, but the next start might meet a bad sector.
+    /// Prepares for shutdown, after all connections to clients and peers are closed: the core starts no more writes for
+    /// volumes. Call it after each poll until it returns `true`, which takes some seconds at most. Stopping earlier is
+    /// safe, but the next start might meet a bad sector.
     pub fn wind_down(&mut self, now: Timestamp, effects: &mut Vec<Effect>) -> bool {
         let mut is_done: bool = true;
         self.run(now, effects, |running| {
@@ -312,7 +312,7 @@ impl Core {
         is_done
     }
 
-    /// When a [`Event::Tick`] is wanted at the latest.
+    /// The latest time for the next [`Event::Tick`].
     pub fn next_deadline(&self) -> Timestamp {
         match &self.phase {
             Phase::Running(running) => running.next_deadline(),
@@ -320,7 +320,7 @@ impl Core {
         }
     }
 
-    /// After a failure of the disk nothing in memory may be trusted, least of all acknowledged.
+    /// Stops the core if an effect reports a disk failure. Nothing in memory may be trusted or acknowledged after that.
     fn note_failure(&mut self, effects: &[Effect]) {
         if effects
             .iter()
@@ -368,7 +368,7 @@ impl Core {
     }
 }
 
-/// Ends what an event asks for on a disk that cannot serve.
+/// Fails a command or a frontend's request that arrives while the disk cannot serve.
 fn refuse(event: &Event, effects: &mut Vec<Effect>) {
     match *event {
         Event::Command { id, .. } => {
@@ -423,7 +423,7 @@ impl Running {
         running
     }
 
-    /// Runs `step` with the caller's effects in place.
+    /// Runs `step` at the time `now`, collecting its effects in the caller's vector.
     fn with(&mut self, now: Timestamp, effects: &mut Vec<Effect>, step: impl FnOnce(&mut Self)) {
         self.context.now = self.context.now.max(now);
         let before: usize = effects.len();
@@ -441,12 +441,12 @@ impl Running {
         self.exchange();
     }
 
-    /// The frame that opens the log is durable: the core serves.
+    /// Starts serving, once the frame that opens the log is durable.
     fn opened(&mut self) {
         let Some((summary, early)) = self.opening.take() else {
             return;
         };
-        // First, so that a disk never serves of which nobody knows how much room it has.
+        // Report the space first, so that a disk never serves before its free space is known.
         let space = self.context.space_status();
         self.context.report(Report::Space(space));
         self.context.report(Report::Recovered(summary));
@@ -596,10 +596,10 @@ impl Running {
         }
     }
 
-    /// Passes what gateways and groups of this core say to each other.
+    /// Delivers the messages between this core's own gateways and groups, until none is left.
     ///
     /// # Panics
-    /// If they answer each other for ever: a disk's thread that stops can be started again, one that spins cannot.
+    /// If they answer each other forever. A disk's thread that panics can be restarted, but one that spins cannot.
     fn exchange(&mut self) {
         let mut messages = 0;
         loop {
@@ -678,7 +678,7 @@ impl Running {
         if let Err(fault) = result
             && !mutated!(self.context.seeded, FailedFlushTrusted)
         {
-            // What the media holds now is unknown. A second flush that succeeds would prove nothing.
+            // The content of the media is unknown now, and a second flush that succeeds would prove nothing.
             self.context
                 .report(Report::DiskFailed(format!("a durable write failed: {fault}")));
             return;
@@ -720,7 +720,7 @@ impl Running {
         }
     }
 
-    /// A read that needs the maps of several groups: what a clone's own map does not have, its base shows.
+    /// Serves a read with access to all local block maps, since a clone's unwritten blocks come from its base.
     fn read_map(&mut self, read: MapRead) {
         let Some(group) = self.groups.get(&read.group) else {
             let nobody = GatewayResult::NotLeader { leader: None };
@@ -730,7 +730,7 @@ impl Running {
         self.for_peer(read.group, |group, context| group.answer_with(context, read, shown));
     }
 
-    /// Does again what has waited for leaves of maps, and drives the groups that have.
+    /// Retries the work that waited for evicted map leaves, and marks the groups that waited as dirty.
     fn retry(&mut self) {
         if self.context.postponed.len() == 0 && !self.context.pager.is_any_waiting() {
             return;
@@ -801,7 +801,7 @@ impl Running {
         }
     }
 
-    /// Maintains the disk, then composes frames: group commit.
+    /// Runs background maintenance, and then builds log frames from all queued records: group commit.
     fn settle(&mut self) {
         if self.opening.is_none() {
             self.merger.step(&mut self.context, &mut self.groups);
@@ -820,7 +820,7 @@ impl Running {
             self.context.request_postponed(&self.groups, false);
             self.context.read_discarded();
         }
-        // Last, so that what somebody waits for was looked at.
+        // Evict last, so that leaves which were loaded for a waiter have been used.
         self.context.pager.evict_excess(&mut self.groups, Group::map_mut);
         self.compose();
         self.context.write_heals();
@@ -871,7 +871,7 @@ impl Running {
             self.context.report(Report::DiskFailed(reason));
         }
         if is_any_composed {
-            // What is left was not the oldest: its wait is counted from here, at most one frame's time too late.
+            // Time the remaining records from here, which understates their wait by at most one frame's time.
             self.queued_since = self.context.log.has_queued().then_some(self.context.now);
         }
     }

@@ -6,50 +6,50 @@
 use cairn_api::ids::{DiskId, Epoch, LogIndex, ReplicaId};
 use cairn_format::member::{MEMBERS_MAX, Member, MemberChange, has_witness};
 
-/// Revisions and epochs have the group's generation above this bit: how often it was salvaged.
+/// The top byte of a membership revision or an epoch is the group's generation: how often it was salvaged.
 const GENERATION_SHIFT: u32 = 56;
 
-/// A group has at most so many voters while a witness is one of them. A quorum without the witness is then all of the others.
+/// The most voters in a group with a voting witness. A quorum without the witness then consists of all the others.
 const VOTERS_WITH_WITNESS_MAX: usize = 4;
 
-/// The generation of a revision or an epoch.
+/// The salvage generation that a membership revision or an epoch belongs to.
 pub const fn generation_of(number: u64) -> u8 {
     (number >> GENERATION_SHIFT) as u8
 }
 
-/// A revision above all of earlier generations, and below all of this one.
+/// The lowest membership revision of a salvage generation, above all revisions of earlier ones.
 pub const fn first_revision(generation: u8) -> LogIndex {
     LogIndex((generation as u64) << GENERATION_SHIFT)
 }
 
-/// The epoch with which a generation begins.
+/// The first attachment epoch of a salvage generation.
 pub const fn first_epoch(generation: u8) -> Epoch {
     Epoch((generation as u64) << GENERATION_SHIFT)
 }
 
-/// Who votes and who only learns, from one entry of a group's log to the next that changes it.
+/// A Raft configuration: a group's voters and learners.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Membership {
     /// The index of the last change, plus the generation's [`first_revision`]; 0 where there was none since the creation.
     pub revision: LogIndex,
-    /// Those whose disks and votes count.
+    /// The members that count for quorums.
     pub voters: Vec<Member>,
-    /// Those who receive the log and count for nothing.
+    /// The members that receive the log, but count for no quorum.
     pub learners: Vec<Member>,
-    /// The highest number that any replica of the group ever had. A new one's is higher.
+    /// The highest replica id that the group has ever had. A new replica's must be higher.
     pub replica_last: ReplicaId,
 }
 
-/// What a change would be to the members at hand.
+/// Whether a valid membership change would alter the current members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Effect {
-    /// They would be as they are.
+    /// The change has been made already.
     Nothing,
-    /// They would change.
+    /// The change alters the members.
     Changes,
 }
 
-/// Why a change makes no sense for the members at hand.
+/// Why a membership change is invalid for the current members.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum InvalidChange {
     #[error("replica {0} is no member of the group; members are {known}", known = listed(.1))]
@@ -74,19 +74,19 @@ pub(crate) enum InvalidChange {
     TooManyMembers,
 }
 
-/// Replicas as a message lists them.
+/// Formats replica ids as a comma-separated list.
 pub(crate) fn listed(replicas: &[ReplicaId]) -> String {
     Vec::from_iter(replicas.iter().map(ToString::to_string)).join(", ")
 }
 
-/// The highest number among these.
+/// The highest replica id among `members`.
 pub(crate) fn replica_last(members: &[Member]) -> ReplicaId {
     let numbers = members.iter().map(|member| member.replica);
     numbers.max().unwrap_or_default()
 }
 
 impl Membership {
-    /// Those that a group is created with.
+    /// The initial membership of a group, in which all `members` vote.
     pub fn of(members: &[Member]) -> Self {
         Self {
             revision: LogIndex(0),
@@ -106,7 +106,7 @@ impl Membership {
         self.voters.iter().chain(&self.learners)
     }
 
-    /// The member of this number.
+    /// The voter or learner with this id.
     pub fn member(&self, replica: ReplicaId) -> Option<&Member> {
         self.all().find(|member| member.replica == replica)
     }
@@ -116,7 +116,7 @@ impl Membership {
         self.all().find(|member| member.disk == disk)
     }
 
-    /// Whether the replica's disk and vote count.
+    /// Whether the replica is a voter, and so counts for quorums.
     pub fn is_voter(&self, replica: ReplicaId) -> bool {
         self.voters.iter().any(|member| member.replica == replica)
     }
@@ -136,12 +136,12 @@ impl Membership {
         has_witness(&self.voters)
     }
 
-    /// Whether the replica was a member and is none any more. Numbers only rise, so that no list is needed for this.
+    /// Whether the replica is a former member. Ids only rise, so this needs no list of them.
     pub fn was_removed(&self, replica: ReplicaId) -> bool {
         replica <= self.replica_last && self.member(replica).is_none()
     }
 
-    /// What the change would do; an error if it makes no sense.
+    /// Validates a membership change, and returns whether it would alter the members.
     pub(crate) fn check(&self, change: &MemberChange) -> Result<Effect, InvalidChange> {
         match *change {
             MemberChange::AddLearner(member) => self.check_addition(&member),
@@ -201,7 +201,7 @@ impl Membership {
         InvalidChange::Unknown(replica, self.all().map(|member| member.replica).collect())
     }
 
-    /// Makes the change that stands at `index`; false if it makes no sense or changes nothing, on every replica alike.
+    /// Applies the change at this log index. Returns `false`, on all replicas alike, if it is invalid or a no-op.
     pub fn apply(&mut self, index: LogIndex, change: &MemberChange) -> bool {
         if self.check(change) != Ok(Effect::Changes) {
             return false;

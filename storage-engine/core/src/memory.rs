@@ -5,13 +5,13 @@
 
 use bytes::{Bytes, BytesMut};
 
-/// Lends buffers.
+/// The driver's allocator of payload buffers.
 pub trait Memory: Send + Sync {
     /// A buffer of `length` bytes, all of which `fill` writes; page-aligned where the driver can.
     fn filled(&self, length: usize, fill: &mut dyn FnMut(&mut [u8])) -> Bytes;
 }
 
-/// Plain memory, for drivers that have no other.
+/// Allocates payloads on the heap, for drivers that have no buffer pool.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Heap;
 

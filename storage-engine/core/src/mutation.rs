@@ -14,7 +14,7 @@
     doc = "```"
 )]
 
-/// Whether a core has a fault: `mutated!(seeded, Name)`. The constant `false` without the feature.
+/// Whether a core has the named seeded bug: `mutated!(seeded, Name)`. Always `false` without the `mutations` feature.
 macro_rules! mutated {
     ($seeded:expr, $name:ident) => {{
         #[cfg(feature = "mutations")]
@@ -29,7 +29,7 @@ macro_rules! mutated {
 }
 pub(crate) use mutated;
 
-/// The fault of a core, if it has one. Takes no room without the feature.
+/// The seeded bug of a core, if it has one. Zero-sized without the `mutations` feature.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Seeded {
     #[cfg(feature = "mutations")]
@@ -47,11 +47,11 @@ impl Seeded {
     }
 }
 
-/// Declares the enum and everything that must cover all of it.
+/// Declares the `Mutation` enum, with its list of variants and their names and descriptions.
 #[cfg(any(test, feature = "mutations"))]
 macro_rules! mutations {
     ($($variant:ident, $name:literal: $fault:literal; caught by $check:literal.)*) => {
-        /// A seeded fault; the sentences of each say what is wrong and which observable check should notice.
+        /// A seeded bug. Each variant describes the bug, and the check that should detect it.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Mutation {
             $(
@@ -61,31 +61,31 @@ macro_rules! mutations {
         }
 
         impl Mutation {
-            /// Every one.
+            /// All seeded bugs.
             pub const ALL: &[Self] = &[$(Self::$variant),*];
 
-            /// Its name, for command lines and reports.
+            /// The bug's name, for command lines and reports.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$variant => $name),*
                 }
             }
 
-            /// What is wrong, in one sentence.
+            /// A one-sentence description of the bug.
             pub const fn fault(self) -> &'static str {
                 match self {
                     $(Self::$variant => $fault),*
                 }
             }
 
-            /// The observable check that should notice.
+            /// The check that should detect the bug.
             pub const fn check(self) -> &'static str {
                 match self {
                     $(Self::$variant => $check),*
                 }
             }
 
-            /// The one of this name.
+            /// The seeded bug with this name.
             pub fn named(name: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|mutation| mutation.name() == name)
             }

@@ -7,13 +7,13 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-/// So many gaps are never worth closing.
+/// Up to this many gaps are never worth compacting.
 const GAPS_MIN: usize = 64;
 
-/// See the module.
+/// A map with mostly increasing integer keys, stored in a ring buffer.
 #[derive(Debug)]
 pub(crate) struct Ring<V> {
-    /// In order. The first is no gap.
+    /// The entries by ascending key, with `None` for removed ones. The first is never `None`.
     slots: VecDeque<(u64, Option<V>)>,
     length: usize,
 }
@@ -88,7 +88,7 @@ impl<V> Ring<V> {
         if self.slots.len() > 2 * self.length + GAPS_MIN {
             self.retain(|_| true);
         }
-        // A burst leaves little behind in each of many volumes.
+        // Shrink after a burst, since each of many idle volumes would otherwise keep the memory.
         if self.length == 0 && self.slots.capacity() > GAPS_MIN {
             self.slots.shrink_to(GAPS_MIN);
         }

@@ -12,12 +12,12 @@ pub struct Timestamp {
 }
 
 impl Timestamp {
-    /// From nanoseconds of the clock.
+    /// The timestamp at this reading of the monotonic clock.
     pub const fn from_nanos(nanos: u64) -> Self {
         Self { nanos }
     }
 
-    /// Nanoseconds of the clock.
+    /// The reading of the monotonic clock, in nanoseconds.
     pub const fn as_nanos(self) -> u64 {
         self.nanos
     }

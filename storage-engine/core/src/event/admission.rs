@@ -1,4 +1,4 @@
-//! What the control plane knows of a connection that it has let in, and what it asks a volume's leader about that.
+//! The origin and age of an admitted client connection, and the control plane's inquiries to a volume's leader.
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::fmt;
@@ -8,28 +8,29 @@ use cairn_format::standing::{Opened, Standing};
 
 use crate::membership::{first_epoch, generation_of};
 
-/// Where a connection comes from, and since when.
+/// The machine that a client connection comes from, and when it was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Admission {
-    /// Clients without a name are one writer for each of these.
+    /// The client's machine. All anonymous clients of one machine count as one writer.
     pub machine: Machine,
-    /// What the volume's leader checks its requests by.
+    /// When the connection was opened. The leader refuses it if the volume was deleted or rewritten since.
     pub since: Since,
 }
 
-/// When a connection was opened, as far as that is known.
+/// When a connection was opened, in terms of the catalogue's revision and the volume's epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Since {
-    /// Nothing is checked: it reads a snapshot, or writes a copy's rounds, or some engine would not understand its requests.
+    /// The connection's age is not checked: it reads a snapshot, or writes for asynchronous replication, or some engine
+    /// would not understand the check.
     #[default]
     Unchecked,
-    /// Its volume was found in this revision of the catalogue. The gateway asks the leader for the epoch.
+    /// The volume was found in this revision of the catalogue. The gateway has yet to ask the leader for the epoch.
     Found(LogIndex),
-    /// The leader has been asked.
+    /// Both the revision and the volume's epoch at the time of opening are known.
     Opened(Opened),
 }
 
-/// Whether a connection is older than a deletion, a rewrite or a salvage of a volume that has this epoch and standing.
+/// Whether a connection was opened before its volume's last deletion, rewrite or salvage, and so must be refused.
 #[inline]
 pub fn is_superseded(opened: Opened, epoch: Epoch, standing: Option<Standing>) -> bool {
     opened.epoch < first_epoch(generation_of(epoch.get()))
@@ -39,15 +40,15 @@ pub fn is_superseded(opened: Opened, epoch: Epoch, standing: Option<Standing>) -
 /// The machine of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Machine {
-    /// The engine's own.
+    /// The machine that the engine runs on.
     #[default]
     Own,
-    /// The one with this address.
+    /// Another machine, with this address.
     At(IpAddr),
 }
 
 impl Machine {
-    /// Of a connection from `peer`, to the address `own` where that is known.
+    /// The machine of a client that connects from `peer` to the engine's address `own`, if that is known.
     pub fn of(peer: IpAddr, own: Option<IpAddr>) -> Self {
         let peer: IpAddr = peer.to_canonical();
         let is_own: bool = peer == Ipv4Addr::LOCALHOST
@@ -66,12 +67,12 @@ impl fmt::Display for Machine {
     }
 }
 
-/// What a volume's leader is asked, through a gateway.
+/// A control-plane request that a gateway forwards to a volume's leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Inquiry {
-    /// For an account of the volume, and whether it has this snapshot.
+    /// Asks for the volume's epoch, size and standing, and whether it has this snapshot.
     Account(Option<SnapshotId>),
-    /// To raise the bounds of its standing to these.
+    /// Records a deletion or rewrite by raising the volume's [`Standing`], so that older connections are refused.
     Record(Standing),
 }
 

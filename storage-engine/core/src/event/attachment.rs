@@ -9,23 +9,23 @@ use cairn_format::peer::AttachMode;
 pub struct Writer {
     /// Rises with every change of the writer; 0 for a volume that was never shared.
     pub term: u64,
-    /// The writer, in the generation of its current connections.
+    /// The client that may write, in the generation of its current connections.
     pub client: Option<ClientId>,
 }
 
-/// From whom to whom a volume passes.
+/// A conditional change of the holder of a volume's attachment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AttachmentChange {
-    /// Who has it from then on, which may be nobody.
+    /// The new holder, or nobody for a detach.
     pub holder: Holder,
-    /// Under which condition.
+    /// The condition under which the current holder is replaced.
     pub mode: AttachMode,
-    /// Who is held against the condition.
+    /// The party that the condition compares with the current holder.
     pub requester: Holder,
 }
 
 impl AttachmentChange {
-    /// Nobody shall have it: unless its holder lives, or even then.
+    /// Detaches the volume. Without `force`, that is refused while its holder is alive.
     pub const fn detach(force: bool) -> Self {
         let mode = if force { AttachMode::Force } else { AttachMode::Take };
         Self {
@@ -35,7 +35,7 @@ impl AttachmentChange {
         }
     }
 
-    /// To this client: unless another one lives that has it, or even then.
+    /// Attaches the volume to `client`. Without `force`, that is refused while another holder is alive.
     pub fn take(client: impl Into<Holder>, force: bool) -> Self {
         let holder: Holder = client.into();
         let mode = if force { AttachMode::Force } else { AttachMode::Take };
@@ -46,7 +46,7 @@ impl AttachmentChange {
         }
     }
 
-    /// To `client`, if nobody was given the volume since it was given to `before`.
+    /// Attaches the volume to `client`, provided that `before` is still its holder.
     pub fn resume(client: impl Into<Holder>, before: impl Into<Holder>) -> Self {
         Self {
             holder: client.into(),
@@ -55,7 +55,7 @@ impl AttachmentChange {
         }
     }
 
-    /// Back from this client, if it has the volume, in this generation or an earlier one.
+    /// Detaches the volume if `client` holds it, in this generation or an earlier one.
     pub fn give_back(client: impl Into<Holder>) -> Self {
         Self {
             holder: Holder::NOBODY,

@@ -5,26 +5,26 @@ use cairn_api::units::Lba;
 
 use crate::map::Change;
 
-/// A request for what changed.
+/// A request for one page of the blocks that changed between two snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChangesRequest {
     /// The volume.
     pub group: GroupId,
-    /// The earlier snapshot; none for an empty volume, so that all that `to` holds is told.
+    /// The earlier snapshot. `None` stands for an empty volume, which lists all allocated blocks of `to`.
     pub from: Option<SnapshotId>,
     /// The later snapshot.
     pub to: SnapshotId,
-    /// Where to begin.
+    /// The block at which the page starts.
     pub lba: Lba,
 }
 
-/// A part of what changed.
+/// One page of the blocks that changed between two snapshots.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangesPart {
-    /// Blocks, in order.
+    /// The changed ranges, in address order.
     pub rows: Vec<Change>,
     /// The later snapshot's size in blocks.
     pub size_blocks: u64,
-    /// Where to go on, if there is more.
+    /// The block at which the next page starts, if there is one.
     pub next: Option<Lba>,
 }

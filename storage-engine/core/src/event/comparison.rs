@@ -1,4 +1,4 @@
-//! Comparisons of a volume's replicas: what is asked for, and what is found.
+//! Requests to compare a volume's replicas, and their results.
 
 use std::ops::Range;
 
@@ -7,29 +7,29 @@ use cairn_api::ids::{LogIndex, ReplicaId};
 /// How fast the block maps are compared.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ComparisonPace {
-    /// In a tenth of the time.
+    /// The comparison runs a tenth of the time, and pauses otherwise.
     Background,
-    /// Without pauses.
+    /// The comparison runs without pauses.
     Full,
 }
 
-/// The replicas of a volume that differ from the one that its clients use. A salvage ends it.
+/// The replicas of a volume that differ from the one that its clients use. A salvage resolves the difference.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Difference {
-    /// How often the volume had been salvaged.
+    /// How often the volume had been salvaged when the difference was found.
     pub generation: u8,
-    /// Those replicas, in rising order.
+    /// The replicas that differ, and so may not serve clients, in ascending order.
     pub set_aside: Vec<ReplicaId>,
 }
 
-/// What a comparison of the block maps has found.
+/// The result of comparing the block maps of a volume's replicas.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Comparison {
     /// The replica that the others were compared with.
     pub leader: ReplicaId,
-    /// The index at which the last part was compared.
+    /// The log index at which the last range of the maps was compared.
     pub index: LogIndex,
-    /// The followers that took part to the end.
+    /// The results of the followers that answered until the comparison ended.
     pub followers: Vec<ComparedReplica>,
 }
 
@@ -38,18 +38,18 @@ pub struct Comparison {
 pub struct ComparedReplica {
     /// The follower.
     pub replica: ReplicaId,
-    /// Whether it has applied other entries, or has another attachment, size, snapshots or members.
+    /// Whether the follower has applied other entries, or has another attachment, size, snapshots or members.
     pub is_state_different: bool,
-    /// Blocks in the leaves that differ, in the volume or in a snapshot.
+    /// The number of blocks covered by block map leaves that differ, in the volume or in a snapshot.
     pub different_blocks: u64,
-    /// The first few ranges of them.
+    /// The first few block ranges that differ.
     pub ranges: Vec<Range<u64>>,
-    /// Equal for followers that differ in the same way.
+    /// A hash of the difference, equal for followers that differ from the leader in the same way.
     pub version: u64,
 }
 
 impl ComparedReplica {
-    /// Whether it differs at all.
+    /// Whether the follower differs from its leader in its state or in any block.
     pub const fn differs(&self) -> bool {
         self.is_state_different || self.different_blocks > 0
     }

@@ -6,16 +6,16 @@ use cairn_api::block::{BlockError, BlockReply};
 
 type Answer = Result<BlockReply, BlockError>;
 
-/// What was read for a frontend and is not decrypted yet. It depends on nothing that may change, and whoever finishes it gets the same.
+/// The pending decryption of a client's read. It owns all its inputs, so any thread can run it at any time.
 pub struct Decryption(Box<dyn FnOnce() -> Answer + Send>);
 
 impl Decryption {
-    /// One that `finish` ends.
+    /// Wraps the closure that decrypts the data and builds the reply.
     pub fn new(finish: impl FnOnce() -> Answer + Send + 'static) -> Self {
         Self(Box::new(finish))
     }
 
-    /// Decrypts, which takes a processor 0.2 to 0.4 ms for each MiB, and gives the answer to the frontend's request.
+    /// Decrypts the data, in 0.2 to 0.4 ms of CPU time per MiB, and returns the reply to the client's read.
     pub fn finish(self) -> Answer {
         (self.0)()
     }

@@ -4,47 +4,47 @@ use cairn_api::history::Point;
 use cairn_api::ids::SnapshotId;
 use cairn_api::units::Lba;
 
-/// What a volume's leader is asked for. Each step may be repeated.
+/// A request to a volume's leader about recovery points or a revert. Each is idempotent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HistoryStep {
-    /// Takes a point, and thins older ones out. A periodic one is skipped if nothing has changed since the last.
+    /// Takes a recovery point, and thins out older ones. A periodic one is skipped if the volume has not changed.
     TakePoint {
-        /// The new one.
+        /// The recovery point to take.
         point: Point,
-        /// The points before the latest rollouts, which stay longer.
+        /// The recovery points that precede the workload's latest rollouts, which are kept longer.
         rollouts: Vec<Point>,
     },
-    /// Drops all points.
+    /// Deletes all recovery points of the volume.
     DropPoints,
-    /// Turns a point into a snapshot. Replies with its index, or with `Done` if that can never happen.
+    /// Turns a recovery point into a snapshot. Replies with its log index, or with `Done` if that can never happen.
     Keep {
         /// The snapshot's id.
         snapshot: SnapshotId,
         /// The point's id.
         point: SnapshotId,
     },
-    /// Takes a snapshot and begins a revert. Replies with its index, or with `Done` if that can never happen.
+    /// Starts a revert. Replies with its undo snapshot's log index, or with `Done` if it can never happen.
     Revert {
-        /// The id for the present content.
+        /// The id of the undo snapshot, which keeps the content from before the revert.
         snapshot: SnapshotId,
-        /// What is written back.
+        /// The snapshot or recovery point that the volume is reverted to.
         target: SnapshotId,
     },
-    /// Turns a revert around. Replies with the index of the snapshot that it began with.
+    /// Cancels a revert by reverting to its undo snapshot. Replies with that snapshot's log index.
     Cancel,
 }
 
-/// A volume's points and its revert, as one replica has them.
+/// One replica's view of its volume's recovery points and running revert.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HistoryStatus {
-    /// The time of its oldest point.
+    /// The time of the volume's oldest recovery point.
     pub oldest_point_unix_s: Option<u64>,
-    /// The latest point that precedes a pod.
+    /// The latest recovery point that was taken before a pod started.
     pub latest_start: Option<Point>,
-    /// On the leader, whether it has just dropped or skipped a point for lack of space, or of places among the snapshots.
+    /// On the leader, whether a recovery point was recently dropped or skipped for lack of space or of snapshot slots.
     pub is_losing_points: bool,
-    /// On the leader, how far a revert is.
+    /// On the leader, the block up to which a running revert has progressed.
     pub reverted_to: Option<Lba>,
-    /// Why that cannot continue.
+    /// Why the running revert cannot continue, if it is blocked.
     pub obstacle: Option<&'static str>,
 }

@@ -10,9 +10,9 @@ use super::Supplied;
 /// The blocks of a replica that are corrupt, and that no other replica could supply. Reads of them fail.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LostBlocks {
-    /// By address. Ranges overlap where several versions of a block are lost.
+    /// The lost ranges, by address. They overlap where several versions of a block are lost.
     pub ranges: Arc<[LostRange]>,
-    /// More are lost than the disk can list. A scrub counts all of them.
+    /// More blocks are lost than the disk can list. A scrub counts all of them.
     pub is_truncated: bool,
 }
 
@@ -22,7 +22,7 @@ impl LostBlocks {
         self.ranges.is_empty() && !self.is_truncated
     }
 
-    /// How many are listed, in the volume and its snapshots together.
+    /// The number of listed lost blocks, in the volume and its snapshots together.
     pub fn blocks(&self) -> u64 {
         self.ranges.iter().map(|range| range.blocks).sum()
     }
@@ -31,13 +31,13 @@ impl LostBlocks {
 /// Consecutive lost blocks that belong to the same snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LostRange {
-    /// The first.
+    /// The address of the first lost block.
     pub lba: Lba,
-    /// How many.
+    /// The length of the range in blocks.
     pub blocks: u64,
-    /// Whether the volume still has them: they were not overwritten or trimmed.
+    /// Whether the live volume still has these blocks: they were not overwritten or trimmed since.
     pub is_in_volume: bool,
-    /// The log indices of the oldest and the newest snapshot or recovery point that has them. All in between have them too.
+    /// The range of log indices of the snapshots and recovery points that have these blocks, inclusive.
     pub snapshots: Option<(LogIndex, LogIndex)>,
 }
 
@@ -49,17 +49,18 @@ impl LostRange {
     }
 }
 
-/// A request to any replica of a volume. Each may be repeated, and none but a repair outlives the core.
+/// A request to any replica about its lost blocks. Each is idempotent, and only repaired blocks survive a restart.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RepairStep {
-    /// Stops a former member: it no longer votes, leads or takes entries, and supplies blocks to whoever knows their checksums.
+    /// Fences a former member: it neither votes, leads nor takes entries, but supplies blocks by checksum.
     Fence,
-    /// Names the disks with fenced replicas, which are then asked for corrupt blocks too. Lost blocks are requested again at once.
+    /// Sets the donors: disks with fenced replicas, which are asked for blocks too. Lost blocks are retried at once.
     SetDonors(Vec<DiskId>),
-    /// Reads and repairs the whole replica. Replies at once with [`super::CommandReply::Verified`], which is true when a pass has ended
-    /// that began after the donors last changed, and in which each of them was asked for each block that stayed lost.
+    /// Scrubs and repairs the whole replica. Replies at once with [`super::CommandReply::Verified`]. That is true once
+    /// a pass has ended that began after the last change of donors, and that asked every donor for every block still
+    /// lost.
     Verify,
-    /// Repairs those lost blocks whose checksums these bytes match. Replies with their [`super::CommandReply::Count`]; they leave the
-    /// list when they are durable.
+    /// Repairs the lost blocks whose checksums match these bytes. Replies with their [`super::CommandReply::Count`].
+    /// They leave the list of lost blocks once the repair is durable.
     Supply(Vec<Supplied>),
 }

@@ -1,8 +1,8 @@
 //! What goes into a core and what comes out: the whole interface between the state machine and its driver.
 //!
 //! A driver collects what has happened, reads the clock, hands each event to `Core::handle`, then calls `Core::poll`
-//! once, and carries out the effects in order. Group commit lives in that rhythm: everything handed over before one
-//! `poll` may share a frame. A driver that can send meanwhile calls the halves of `poll`, `Core::answer` and `Core::settle`.
+//! once, and carries out the effects in order. That is how group commit works: all events handled before one `poll` may
+//! share a log frame. A driver that can send meanwhile calls the halves of `poll`, `Core::answer` and `Core::settle`.
 
 mod admission;
 mod attachment;
@@ -52,16 +52,16 @@ pub use cairn_format::base::Base;
 pub use cairn_format::member::{Member, MemberChange, MemberKind, Salvage};
 pub use cairn_format::standing::{Account, Opened, Standing};
 
-/// Names a disk operation until its completion.
+/// Identifies a disk operation until it completes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct IoId(pub u64);
 
-/// Bytes of the disk that are read together.
+/// A byte range of the disk that one read covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadRange {
-    /// Bytes from the start of the disk; a multiple of the block.
+    /// The start in bytes from the beginning of the disk; block-aligned.
     pub offset: u64,
-    /// Bytes; a multiple of the block.
+    /// The length in bytes; a multiple of the block size.
     pub length: u32,
 }
 
@@ -73,13 +73,13 @@ pub struct DeviceId(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CommandId(pub u64);
 
-/// Why the disk did not do what it was asked.
+/// Why a disk operation failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DiskFault {
-    /// The operating system refused, with this error.
+    /// The operating system returned this error.
     #[error("{0}")]
     Os(String),
-    /// Fewer bytes than asked: the device is shorter than its superblock says.
+    /// A short read or write: the device is smaller than its superblock says.
     #[error("the disk ended early: {done} of {asked} bytes")]
     Short {
         /// Bytes transferred.
@@ -89,80 +89,81 @@ pub enum DiskFault {
     },
 }
 
-/// What a group is made of: the same on every member, fixed when it is created. [`Membership`] says who is a member now.
+/// The parameters that a Raft group was created with, identical on all members. [`Membership`] has its current members.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupSpec {
     /// The id of the Raft group, unique in the cluster.
     pub group: GroupId,
-    /// Size in blocks as it was created ([`Command::Resize`]); 0 for the meta group.
+    /// The volume's initial size in blocks, before any [`Command::Resize`]; 0 for the meta group.
     pub size_blocks: u64,
-    /// What it shows where it has nothing, if it was created as a clone: a snapshot that is on the same disks.
+    /// For a clone, the snapshot on the same disks that its unwritten blocks are read from.
     pub base: Option<Base>,
-    /// The members at the beginning of its log: 1, 3 or 5. The last of three may be a witness.
+    /// The initial members: 1, 3 or 5. The last of three may be a witness.
     pub members: Vec<Member>,
 }
 
 impl GroupSpec {
-    /// The highest number of a replica that the group was created with: those that join later have higher ones.
+    /// The highest replica id among the initial members. Replicas that join later have higher ids.
     pub fn replica_last(&self) -> ReplicaId {
         replica_last(&self.members)
     }
 }
 
-/// What a control plane asks of a core.
+/// A control plane's request to a core. Those marked as not persisted reply at once, and last until the core stops.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
-    /// Make the local replica of a group. Done already is done.
+    /// Create the local replica of a group. Idempotent.
     ///
-    /// A replica that joins later gets the specification of the group's creation and a number of its own. It is a member
-    /// once [`MemberChange::AddLearner`] has been committed.
+    /// A replica that joins later gets the group's original specification and a new id. It is a member once
+    /// [`MemberChange::AddLearner`] has been committed.
     CreateGroup {
-        /// What the group was created with.
+        /// The parameters that the group was created with.
         spec: GroupSpec,
-        /// The number of the replica on this disk.
+        /// The id of the replica on this disk.
         replica: ReplicaId,
     },
-    /// Drop the local replica of a group for good. Gone already is done. A removed replica is dropped only when a majority
-    /// of the remaining voters knows from its own disks that the removal is committed ([`GroupStatus::durable_revision`]): to have applied it is not enough.
+    /// Delete the local replica of a group permanently. Idempotent. A removed member may be deleted only once a quorum
+    /// of the remaining voters has durably recorded the removal ([`GroupStatus::durable_revision`]): applying it is not
+    /// enough.
     DropGroup(GroupId),
-    /// Change the members of a group by one step, on its leader. Replies when the change is applied there; made already
-    /// is done. Refused with the reason and the remedy while it would endanger the group. [`MemberChange::Salvage`] is asked of its
-    /// survivor instead, which need not lead.
+    /// Make one membership change, on the group's leader. Idempotent. Replies when the change is applied there. A
+    /// change that would endanger the group is refused, with the reason and the remedy. [`MemberChange::Salvage`] is
+    /// sent to its survivor instead, which need not lead.
     ChangeMembers {
         /// The group.
         group: GroupId,
-        /// The step.
+        /// The membership change to make.
         change: MemberChange,
     },
-    /// Promote a learner and remove another member, on the group's leader: the removal is proposed in the turn that applies the promotion.
-    /// Replies when the removal is applied there; made already is done. A leader that is to leave hands over and refuses. After an error the
-    /// promotion may have been made: ask again, or go on with [`MemberChange::Remove`].
+    /// Promote a learner and remove another member, on the group's leader. Idempotent. The removal is proposed as soon
+    /// as the promotion is applied, and the reply comes when the removal is. A leader that is itself to be removed
+    /// transfers leadership and refuses. After an error the promotion may have happened: retry, or send
+    /// [`MemberChange::Remove`].
     SwapMember {
         /// The group.
         group: GroupId,
-        /// The learner.
+        /// The learner to promote.
         promote: ReplicaId,
-        /// The member that leaves.
+        /// The member to remove.
         remove: ReplicaId,
     },
-    /// Make a volume at least this large, on its group's leader. Replies when that is applied there; done already is done.
+    /// Expand a volume to at least this size, on its leader. Idempotent. Replies when that is applied there.
     Resize {
         /// The volume.
         group: GroupId,
-        /// Its size in blocks from then on.
+        /// The new size in blocks.
         size_blocks: u64,
     },
-    /// Tell the local gateway of a volume, if there is one, how large the volume is by now, or is about to be: requests up to
-    /// there wait for the group to be that large, and a smaller size than is known is ignored. And what it may be asked for:
-    /// requests that wait are held to the new limits at once.
+    /// Update a volume's size, QoS limits and writer in its local gateway, if there is one. Requests within the new
+    /// size wait until the group has expanded, and a smaller size is ignored. New limits apply to queued requests too.
     UpdateVolume {
         /// The volume.
         group: GroupId,
-        /// Its size.
+        /// The volume's size, including an expansion in progress.
         size_bytes: u64,
-        /// Its limits.
+        /// The volume's QoS limits.
         limits: VolumeLimits,
-        /// Who writes, if it is shared. An earlier term than is known is ignored.
+        /// The client that may write, if the volume is shared. Ignored if a later term is known.
         writer: Writer,
     },
     /// Answers [`Report::WantsTakeover`]: the client cannot become the writer now.
@@ -171,149 +172,149 @@ pub enum Command {
         group: GroupId,
         /// The client that asked.
         client: ClientId,
-        /// What its writes fail with.
+        /// The error that the client's waiting writes fail with.
         error: BlockError,
     },
-    /// Tell the local gateway of a volume, if there is one, who its members are by now. Gateways hear of changes from
-    /// the members themselves; one that was idle while all of them were replaced knows nobody any more.
+    /// Update a volume's members in its local gateway, if there is one. Gateways usually learn of changes from the
+    /// members, but one that was idle while all of them were replaced has none left to ask.
     UpdateMembers {
         /// The volume.
         group: GroupId,
-        /// The index of the change that made them (`Membership::revision`): what is known already is ignored.
+        /// The revision of this membership (`Membership::revision`). The command is ignored unless it is newer.
         revision: LogIndex,
-        /// Those who vote now.
+        /// The volume's current voters.
         voters: Vec<Member>,
     },
-    /// Make a snapshot of a volume, on its leader. Replies when it is made there, with the index of the entry that made it;
-    /// made already is done. Numbers of one volume rise.
+    /// Create a snapshot of a volume, on its leader. Idempotent. Replies with the log index of its entry once that is
+    /// applied.
     CreateSnapshot {
         /// The volume.
         group: GroupId,
-        /// Its number, above those of all that were made or deleted before.
+        /// The snapshot's id, which must be above those of all snapshots that the volume has ever had.
         snapshot: SnapshotId,
     },
-    /// Delete a snapshot of a volume, on its leader. Gone already is gone.
+    /// Delete a snapshot of a volume, on its leader. Idempotent.
     DeleteSnapshot {
         /// The volume.
         group: GroupId,
         /// The id of the snapshot within its volume.
         snapshot: SnapshotId,
     },
-    /// What changed from one snapshot to a later one, on any replica that has both: the first part from a block on.
+    /// List one page of the blocks that changed between two snapshots, on any replica that has both.
     Changes(ChangesRequest),
-    /// Hold a volume's writes back, or make a snapshot while they are, on its leader: for a snapshot of several volumes.
+    /// Quiesce a volume's writes, or snapshot it while they are quiesced, on its leader: for a group snapshot.
     WriteBarrier(BarrierRequest),
-    /// On the leader of a volume that is being restored.
+    /// A step of restoring a volume from a backup, on its leader.
     Restore(GroupId, RestoreStep),
-    /// On any replica of a volume: the repair of its lost blocks.
+    /// A step of repairing a volume's lost blocks, on any of its replicas.
     Repair(GroupId, RepairStep),
-    /// On a volume's leader: recovery points and reverts.
+    /// Manage a volume's recovery points or revert it, on its leader.
     History(GroupId, HistoryStep),
-    /// What a revert to the snapshot `to` would write: the first part from a block on. `from` is ignored.
+    /// List one page of the blocks that a revert to the snapshot `to` would write. `from` is ignored.
     ChangesBack(ChangesRequest),
     /// Compare the block maps of a volume's replicas, on its leader. Replies when all of them are compared.
     Compare(GroupId, ComparisonPace),
-    /// Whether replicas are compared, and the differences that the catalogue has. Replies at once, and holds until the core ends.
+    /// Set whether replicas are compared, and pass on the differences that the catalogue has recorded. Not persisted.
     SetComparison(ComparisonMode, Vec<(GroupId, Difference)>),
-    /// The snapshots of a local replica, and what they take.
+    /// List the snapshots of a local replica, with the space that each uses.
     Snapshots(GroupId),
     /// Commit a command of an external state machine (the meta group). Replies when it is committed and has been
-    /// handed over in [`Report::Apply`], or with [`CommandError::NotLeader`].
+    /// delivered in [`Report::Apply`], or with [`CommandError::NotLeader`].
     Propose {
         /// The group.
         group: GroupId,
         /// The command: 1 byte to 1 MiB.
         data: Bytes,
     },
-    /// A linearizable point in the group's log: replies when this leader has applied all that was committed before.
+    /// Wait until this leader has applied everything committed before the command, for a linearizable read.
     ReadBarrier(GroupId),
-    /// Commands of `group` up to `index` are applied in the external state machine; re-deliver what follows. Sent once,
-    /// before the first `Apply` of the group is delivered.
+    /// Start delivering a group's committed commands to its external state machine, from the entry after `applied`.
+    /// Sent once, before the group's first `Apply`.
     StartApply {
         /// The group.
         group: GroupId,
-        /// The last index the state machine holds.
+        /// The last log index that the state machine has applied.
         applied: LogIndex,
     },
-    /// Let the local replica forget entries of an external state machine's group: later commands hold all that came of them. Done already is
-    /// done. A restart before the next checkpoint undoes it.
+    /// Compact the local log of an external state machine's group, whose later commands contain a snapshot of its
+    /// state. Idempotent. A restart before the next checkpoint undoes it.
     CutLog {
         /// The group.
         group: GroupId,
-        /// The last entry to be forgotten.
+        /// The last entry to drop from the log.
         behind: LogIndex,
-        /// The last of those later commands. Refused until it is applied here.
+        /// The last of the commands that contain the snapshot. The cut is refused until it is applied here.
         complete: LogIndex,
     },
-    /// Take the attachment away from whoever holds it.
+    /// Detach a volume from its current holder.
     Detach {
         /// The volume, with its members.
         spec: GroupSpec,
-        /// Even if the holder is alive.
+        /// Whether to detach even if the holder is alive.
         force: bool,
     },
-    /// Give the volume to a client that names itself, or take it back from one. Replies with the new epoch.
+    /// Attach a volume to a named client, or detach it from one. Replies with the attachment's new epoch.
     Attach {
         /// The volume, with its members.
         spec: GroupSpec,
-        /// What is asked for.
+        /// The new holder, and the condition for the change.
         change: AttachmentChange,
     },
-    /// Ask a volume's leader, wherever that is. [`CommandError::Busy`] if none has answered in time; a record may be made even so.
+    /// Send an inquiry to a volume's leader, on whichever disk. Fails with [`CommandError::Busy`] if no leader answers
+    /// in time; an [`Inquiry::Record`] may take effect even so.
     Inquire {
         /// The volume, with its members.
         spec: GroupSpec,
-        /// What is asked.
+        /// The request for the leader.
         inquiry: Inquiry,
-        /// For how long a leader is looked for.
+        /// How long to try to reach a leader.
         timeout: Duration,
     },
     /// Open the disk for writing: the answer to [`Report::AsksToOpen`].
     Open,
-    /// Hand every leadership to another member, and refuse new ones; replies when none is left.
+    /// Transfer all leaderships to other members, and refuse new ones. Replies when none is left.
     HandOver,
-    /// Whether to leave leading to other disks wherever one can take over. The disk serves and votes as before, and leads where nobody else
-    /// does. Replies at once, and holds until the core ends.
+    /// Set whether this disk leaves leadership to others where possible. It still serves and votes, and leads groups
+    /// that no other disk can. Not persisted.
     AvoidLeading(bool),
-    /// Limit or pause rebuilds. Replies at once, and holds until the core ends.
+    /// Limit or pause rebuilds. Not persisted.
     LimitRebuilds(RebuildLimit),
-    /// The nodes in this core's zone, where its gateways want their volumes to be led. Replies at once, and holds until the core ends.
+    /// Set the nodes in this core's zone, where its gateways prefer their volumes' leaders. Not persisted.
     SetZone(BTreeSet<NodeId>),
-    /// The nodes that cannot read when a request's connection was opened, such as one that was rolled back. Replies at once, and holds
-    /// until the core ends.
+    /// Set the nodes, such as downgraded ones, that cannot decode requests with their connection's age. Not persisted.
     SetNodesWithoutStandings(BTreeSet<NodeId>),
-    /// The volumes that are exported over iSCSI, whose writes wait only briefly on a full disk. Replies at once, and holds until the core
-    /// ends.
+    /// Set the volumes that are exported over iSCSI, whose writes wait only briefly on a full disk. Not persisted.
     SetIscsiVolumes(BTreeSet<GroupId>),
-    /// The volumes that go on with one copy when their witness is full, instead of waiting. Replies at once, and holds until the core ends.
+    /// Set the volumes that continue with one copy when their witness is full, instead of waiting. Not persisted.
     SetAloneVolumes(BTreeSet<GroupId>),
-    /// The members of volumes with a witness that have finished joining. Only these are promoted again after a demotion. Replies at
-    /// once, and holds until the core ends.
+    /// Set the members of volumes with a witness that have finished joining. Only these are promoted again after a
+    /// demotion. Not persisted.
     SetJoinedReplicas(BTreeSet<ReplicaId>),
     /// Change `Limits::map_bytes_max`. Replies at once; later turns evict any excess. Refused if the old or the new value is 0.
     SetMapMemory(u64),
-    /// The device has so many bytes now. Replies once both superblocks say so; the space is free a checkpoint later.
+    /// The device has expanded to this many bytes. Replies once both superblocks have the new size. The space is usable
+    /// after the next checkpoint.
     Grow(u64),
-    /// The state of every local group.
+    /// Report the status of every replica on this disk.
     Inspect,
-    /// The state of those of these groups that are here.
+    /// Report the status of this disk's replicas of these groups.
     InspectOnly(Vec<GroupId>),
-    /// How many groups are here.
+    /// Count the groups that have a replica on this disk.
     CountGroups,
-    /// The groups whose state may have changed since the last such command: all but those that hibernated undisturbed.
+    /// List the groups whose status may have changed since the last such command: all but those that kept hibernating.
     TakeActive,
-    /// Read all that the disk holds for damage.
+    /// Start or stop scrubbing the disk.
     Scrub(ScrubRequest),
-    /// How far the scrubbing of the disk is.
+    /// Report the progress of the disk's scrub.
     ScrubStatus,
     /// Make a checkpoint soon, whether or not one is due.
     Checkpoint,
-    /// What the disk's space is used for.
+    /// Report the disk's space usage.
     Space,
-    /// Names the cluster's disks that have data in the bin, each with the time of its last deletion, and asks what has found no capacity
-    /// on them since the last time.
+    /// Pass in the cluster's disks that have data in the recycle bin, each with the time of its last deletion. Replies
+    /// with the writes and rebuilds that have run out of capacity on them since the last such command.
     TakeShortages(Arc<BTreeMap<DiskId, u64>>),
-    /// A digest of a volume's contents, equal on replicas that hold the same; takes time in proportion to the volume.
+    /// Compute a digest of a volume's content, equal on identical replicas. Takes time linear in its size.
     Digest(GroupId),
 }
 
@@ -323,19 +324,19 @@ pub enum CommandError {
     /// Another member leads.
     #[error("this replica does not lead the group")]
     NotLeader {
-        /// Who does, where known.
+        /// The current leader, if known.
         leader: Option<Member>,
     },
-    /// No such group here.
+    /// This disk has no replica of the group.
     #[error("group {0} is not on this disk")]
     UnknownGroup(GroupId),
-    /// Leadership moved before the command was committed: it may or may not be.
+    /// Leadership moved before the command was committed, so it may or may not take effect.
     #[error("leadership moved before the command was committed")]
     Uncertain,
     /// The disk is full.
     #[error("no space left on the disk")]
     NoSpace,
-    /// Not possible now, with the reason. The same command may succeed soon.
+    /// Temporarily impossible, for this reason. A retry may succeed soon.
     #[error("{0}: ask again")]
     Busy(&'static str),
     /// Refused, with the reason.
@@ -343,90 +344,90 @@ pub enum CommandError {
     Refused(String),
 }
 
-/// A command's success.
+/// The result of a [`Command`] that succeeded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommandReply {
-    /// Done.
+    /// The command succeeded, and has nothing to return.
     Done,
-    /// Committed at this index.
+    /// The command was committed at this log index.
     Committed(LogIndex),
-    /// The volume was handed over, under this epoch.
+    /// The volume's attachment has changed, and has this epoch.
     Attached(Epoch),
-    /// For [`Inquiry::Account`].
+    /// The leader's reply to [`Inquiry::Account`].
     Account(Account),
-    /// The local groups.
+    /// The status of each local replica that was asked for.
     Groups(Vec<GroupStatus>),
-    /// For [`Command::CountGroups`] and [`RepairStep::Supply`].
+    /// The number of groups ([`Command::CountGroups`]) or of repaired blocks ([`RepairStep::Supply`]).
     Count(usize),
-    /// For [`RepairStep::Verify`].
+    /// Whether the scrub that [`RepairStep::Verify`] asks for is complete.
     Verified(bool),
-    /// For [`Command::TakeActive`].
+    /// The groups whose status may have changed ([`Command::TakeActive`]).
     Active(Vec<GroupId>),
     /// A volume's digest.
     Digest(u32),
-    /// For [`Command::Compare`].
+    /// The result of [`Command::Compare`].
     Compared(Comparison),
-    /// What changed.
+    /// One page of changed blocks.
     Changes(ChangesPart),
-    /// The numbers of chunks that clients wait for.
+    /// The numbers of the backup chunks that clients wait for during a restore.
     Wanted(Vec<u64>),
     /// The snapshots of a replica, oldest first.
     Snapshots(Vec<SnapshotSpace>),
-    /// The scrubbing of the disk.
+    /// The progress of the disk's scrub.
     Scrub(ScrubStatus),
     /// What the disk's space is used for.
     Space(SpaceStatus),
-    /// What waits for the space of the bin.
+    /// The writes and rebuilds that wait for the recycle bin to free space.
     Shortages(Shortages),
 }
 
-/// What may be asked of the scrubbing of a disk.
+/// A request to start or stop scrubbing a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScrubRequest {
-    /// Begin a pass now. One that goes on goes on, at this pace.
+    /// Start a scrub pass. If one is running, it continues at this rate.
     Begin {
-        /// Bytes a second; `None` for the pace that is set.
+        /// The scrub rate in bytes per second; `None` for the configured one.
         bytes_per_s: Option<u64>,
     },
-    /// The same, with a scan of the disk's whole surface. A pass without one is replaced.
+    /// Start a scrub pass that also scans the disk's whole surface. A running pass without such a scan is replaced.
     BeginSurface {
-        /// As above.
+        /// The scrub rate in bytes per second; `None` for the configured one.
         bytes_per_s: Option<u64>,
     },
-    /// End the pass that goes on. The next one begins when it would have.
+    /// Stop the running pass. The next one starts on schedule.
     Stop,
     /// The engine is about to stop. Replace the pass by a short one, of the superblocks and the unused space that the next start reads.
     BeforeStop,
 }
 
-/// What a pass of scrubbing has read and found.
+/// What one scrub pass has read and found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ScrubReport {
     /// Blocks read.
     pub blocks: u64,
-    /// What was found and repaired on the disk meanwhile, by the pass or by readers, and all that the pass could not repair, whether or
-    /// not that was known before. A corrupt structure of the disk counts as one block.
+    /// The corrupt blocks found and repaired during the pass, by it or by readers, and all that it could not repair,
+    /// even if known before. A corrupt metadata structure counts as one block.
     pub damage: DamageCounts,
-    /// How long it took, or has taken so far.
+    /// How long the pass took, or has taken so far.
     pub took: Duration,
 }
 
-/// The scrubbing of a disk.
+/// The progress and schedule of a disk's scrubbing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScrubStatus {
-    /// The pass that goes on.
+    /// The pass that is running, if any.
     pub running: Option<ScrubReport>,
-    /// Its pace, or that of the next, in bytes a second; 0 for none that begins by itself.
+    /// The rate of the running or next pass, in bytes per second; 0 if passes start only on request.
     pub bytes_per_s: u64,
-    /// About how many blocks the pass that goes on will have read.
+    /// An estimate of the blocks that the running pass will read in total.
     pub blocks_expected: u64,
-    /// The last whole pass since the core started, and how long ago it ended.
+    /// The last complete pass since the core started, and how long ago it ended.
     pub last: Option<(ScrubReport, Duration)>,
     /// When the next pass begins.
     pub next_in: Option<Duration>,
 }
 
-/// What a replica is in its group.
+/// A replica's Raft role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the names are Raft's")]
 pub enum Role {
@@ -438,62 +439,62 @@ pub enum Role {
 /// The state of one local replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupStatus {
-    /// The group, as it was created.
+    /// The parameters that the group was created with.
     pub spec: GroupSpec,
-    /// Its members, as far as the log is applied here.
+    /// The group's members, as of the last entry applied here.
     pub membership: Membership,
-    /// The last change of them that is sure to be known after a restart; a removed replica is dropped only when a majority
-    /// of those who stay has its removal here.
+    /// The last membership change that this replica would know as committed after a restart. A removed replica is
+    /// deleted only once this covers its removal on a quorum of the remaining voters.
     pub durable_revision: LogIndex,
     /// The local replica.
     pub replica: ReplicaId,
-    /// What it is.
+    /// The replica's Raft role.
     pub role: Role,
-    /// Who leads, where known.
+    /// The group's leader, if known.
     pub leader: Option<ReplicaId>,
-    /// Its term.
+    /// The replica's Raft term.
     pub term: Term,
-    /// The last committed index it knows.
+    /// The replica's commit index.
     pub committed: LogIndex,
-    /// The last index in its map.
+    /// The last entry that is applied to the replica's block map.
     pub applied: LogIndex,
-    /// The last index in its log.
+    /// The index of the last entry in the replica's log.
     pub last: LogIndex,
-    /// The term of that entry.
+    /// The term of the last entry in the replica's log.
     pub last_term: Term,
-    /// It has discarded its data for a rebuild that is not complete.
+    /// The replica has discarded its data for a rebuild that is not complete.
     pub is_discarded: bool,
     /// The attachment's epoch.
     pub epoch: Epoch,
-    /// Who holds it; [`Holder::NOBODY`] if it is detached.
+    /// The holder of the attachment; [`Holder::NOBODY`] if the volume is detached.
     pub holder: Holder,
-    /// Its size, as far as the log is applied here.
+    /// The volume's size, as of the last entry applied here.
     pub size_blocks: u64,
-    /// What it shows where it has nothing, if it is a clone that is not whole yet.
+    /// The source of unwritten blocks, until a clone is flattened or a restore is complete.
     pub base: Option<Base>,
-    /// Up to which block it is filled from its base, or was when it became whole.
+    /// The block up to which the volume has been copied from its base. It keeps its value once the base is dropped.
     pub filled_blocks: u64,
-    /// What it takes on the disk.
+    /// The space that the replica uses on the disk.
     pub space: HeadSpace,
-    /// How many snapshots it has.
+    /// The number of the volume's snapshots.
     pub snapshots: usize,
-    /// Its recovery points, which are not counted as snapshots, and its revert.
+    /// The volume's recovery points, which are not counted as snapshots, and its running revert.
     pub history: HistoryStatus,
     /// On the leader, each other member's matched index.
     pub matched: Vec<(ReplicaId, LogIndex)>,
-    /// Damaged blocks that were noticed on this disk since the core started.
+    /// The replica's corrupt blocks that were detected since the core started.
     pub damage: DamageCounts,
-    /// Its blocks that no replica could supply.
+    /// The replica's corrupt blocks that no other replica could supply.
     pub lost: LostBlocks,
-    /// Whether the drive has lately failed to read a block that a peer asked for. Unlike a wrong checksum, that may pass.
+    /// Whether the drive has recently failed to read a block for a peer. Unlike corruption, that may be transient.
     pub has_read_errors: bool,
-    /// The first index in its log: what is before was truncated.
+    /// The first index in the replica's log. Earlier entries were compacted.
     pub first: LogIndex,
-    /// The entry whose state is kept for replicas that are behind the log.
+    /// The log index of the private snapshot that a leader keeps for state transfers, if it has one.
     pub mark: Option<LogIndex>,
-    /// The state that the replica receives, if it is behind the leader's log.
+    /// The progress of the state transfer that the replica is receiving, if any.
     pub catch_up: Option<CatchUpStatus>,
-    /// Blocks that it needs to keep up and for which its disk has had no room for long; 0 if it has.
+    /// The blocks of free space that the replica has long lacked in order to keep up; 0 if it lacks none.
     pub lacking_blocks: u64,
     /// Whether any volume of the disk was read or written in the last second. Reads of snapshots do not count.
     pub is_disk_busy: bool,
@@ -501,20 +502,20 @@ pub struct GroupStatus {
     pub behind: Vec<ReplicaId>,
     /// On the leader, the members that are catching up.
     pub backlogs: Vec<Backlog>,
-    /// On the leader, whether writes are being delayed so that one of them can.
+    /// On the leader, whether writes are being slowed so that a lagging member can catch up.
     pub is_slowing_writes: bool,
-    /// On the leader, voters that have not answered within an election time-out, or whose disks are stalled.
+    /// On the leader, voters that have not answered within an election timeout, or whose disks are stalled.
     pub silent: Vec<ReplicaId>,
-    /// If the replica is a witness: the index up to which it stores nothing.
+    /// On a witness, the log index up to which it stores no payload, because two data replicas have it.
     pub mirrored: Option<LogIndex>,
-    /// If the replica is a witness: the capacity that its map takes beside [`Self::space`].
+    /// On a witness, the capacity that its block map uses in addition to [`Self::space`].
     pub witness_index_blocks: u64,
     /// On the leader, whether writes wait because a data replica is missing and the witness is full.
     pub is_witness_full: bool,
 }
 
 impl GroupStatus {
-    /// Whether it leads a volume with a witness as the only data replica that votes.
+    /// Whether this replica leads a volume with a witness, and is its only voting data replica.
     pub fn has_one_copy(&self) -> bool {
         self.role == Role::Leader
             && self.membership.all().any(Member::is_witness)
@@ -522,45 +523,45 @@ impl GroupStatus {
     }
 }
 
-/// How far a replica is that receives a state.
+/// The progress of a replica that is receiving a state transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CatchUpStatus {
-    /// The entry whose state it is.
+    /// The log index of the state that is being transferred.
     pub mark: LogIndex,
-    /// Bytes of data that came.
+    /// The bytes of data received so far.
     pub bytes: u64,
-    /// Blocks with data that are in place, those included that the replica had.
+    /// The data blocks of the state that are in place, including those that the replica already had.
     pub staged_blocks: u64,
-    /// Blocks with data in the leader's map when it offered the state: about as many as there will be.
+    /// The data blocks in the leader's map when it offered the state: an estimate of the final `staged_blocks`.
     pub blocks: u64,
-    /// How much of the volume's addresses is behind, in thousandths.
+    /// The share of the volume's address range that is transferred, in thousandths.
     pub permille: u16,
 }
 
-/// What became of a block that the disk did not return as it was written.
+/// What happened to a corrupt or unreadable block.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Damage {
-    /// It was noticed.
+    /// The corruption was detected.
     Found,
-    /// It was fetched from a peer and written back.
+    /// The block was fetched from a peer and rewritten.
     Repaired,
-    /// No other replica has it either, or none that answers.
+    /// No reachable replica has an intact copy of the block.
     Unrepairable,
 }
 
-/// Damaged blocks, each counted once until it is repaired.
+/// Counts of corrupt blocks. A block is counted once until it is repaired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DamageCounts {
-    /// Noticed.
+    /// Blocks that were found corrupt.
     pub found: u64,
-    /// Fetched from a peer and written back.
+    /// Blocks that were fetched from a peer and rewritten.
     pub repaired: u64,
-    /// Not to be had from any peer.
+    /// Blocks that no peer could supply.
     pub unrepairable: u64,
 }
 
 impl DamageCounts {
-    /// Counts more.
+    /// Adds `blocks` to the counter that `damage` selects.
     pub fn add(&mut self, damage: Damage, blocks: u64) {
         match damage {
             Damage::Found => self.found += blocks,
@@ -570,83 +571,83 @@ impl DamageCounts {
     }
 }
 
-/// Something that happened.
+/// An input to the core, which its driver passes to `Core::handle`.
 #[derive(Debug)]
 pub enum Event {
-    /// Time has passed. At least every `Timing::tick`.
+    /// A timer tick. The driver sends one at least every `Timing::tick`.
     Tick,
-    /// A frame of a peer core has arrived whole and its checksums hold.
+    /// A complete frame with valid checksums has arrived from a peer core.
     Peer {
         /// The sender's disk.
         from: DiskId,
-        /// What it carried.
+        /// The messages in the frame.
         messages: Vec<PeerMessage>,
     },
     /// Frames of a peer are arriving, but slowly, as judged by [`crate::Arrivals`].
     PeerSlow(DiskId),
     /// A peer has connected to this core. What it sent on an earlier link, or while it had none, may be lost.
     PeerConnected(DiskId),
-    /// The link to a peer stands: what is sent from here on may arrive.
+    /// The link to a peer is up, so messages sent from here on can arrive.
     PeerUp(DiskId),
-    /// The link broke: what was sent and not yet received is gone.
+    /// The link to a peer broke. Messages in flight on it are lost.
     PeerDown(DiskId),
-    /// The driver's queue to a peer shrank by so many payload and body bytes (sent, or dropped with the link).
+    /// The driver's send queue to a peer has shrunk, because messages were sent or were dropped with the link.
     PeerDrained {
         /// The peer.
         to: DiskId,
-        /// Bytes.
+        /// The payload and body bytes that left the queue.
         bytes: usize,
     },
     /// An [`Effect::Write`] ended; durable if `Ok`.
     Written {
-        /// Which.
+        /// The write that completed.
         io: IoId,
-        /// How.
+        /// Whether the write succeeded.
         result: Result<(), DiskFault>,
     },
     /// An [`Effect::Read`] ended.
     Read {
-        /// Which.
+        /// The read that completed.
         io: IoId,
-        /// Exactly the bytes asked for, or why not.
+        /// Exactly the bytes requested, or the error.
         result: Result<Bytes, DiskFault>,
     },
     /// A frontend opened a volume.
     OpenDevice {
-        /// A fresh id.
+        /// A new id for the opened device.
         device: DeviceId,
         /// The volume.
         spec: GroupSpec,
-        /// What the frontend was told of it.
+        /// The size and flags that the frontend was given for the volume.
         info: DeviceInfo,
-        /// What it is encrypted with; `None` for a volume that is not. The same for every device of a volume.
+        /// The volume's cipher, the same for all its devices; `None` if it is not encrypted.
         cipher: Option<Arc<VolumeCipher>>,
-        /// Who uses it, if it named itself: then the volume was handed to it before ([`Command::Attach`]).
+        /// The client, if it is named. The volume was then attached to it beforehand ([`Command::Attach`]).
         client: Option<ClientId>,
-        /// Where its connection comes from, and since when.
+        /// The machine that the connection comes from, and when it was opened.
         admission: Admission,
     },
     /// The frontend is gone; replies to its outstanding requests are dropped.
     CloseDevice(DeviceId),
     /// A frontend's request.
     Device {
-        /// On which device.
+        /// The open device that the request is for.
         device: DeviceId,
-        /// Its name.
+        /// Identifies the request in its reply.
         tag: Tag,
-        /// What to do.
+        /// The block operation to perform.
         op: BlockOp,
     },
     /// A control command.
     Command {
-        /// Its name.
+        /// Identifies the command in its reply.
         id: CommandId,
-        /// What to do.
+        /// The command to execute.
         command: Command,
     },
 }
 
-/// Something to be done.
+/// An output of the core: an action that its driver must carry out.
 #[derive(Debug)]
 pub enum Effect {
     /// Send to a peer core, in order after what was sent before; dropped if the link is down.
@@ -658,59 +659,59 @@ pub enum Effect {
     },
     /// Write these buffers, in order, contiguously at `offset`, durably (`RWF_DSYNC`). Each buffer is whole blocks.
     Write {
-        /// Its name.
+        /// Identifies the write in its [`Event::Written`].
         io: IoId,
         /// Bytes from the start of the disk.
         offset: u64,
-        /// What to write.
+        /// The data to write.
         buffers: Vec<Bytes>,
     },
-    /// Tell the device that it need not keep these bytes, which may read as anything afterwards. Only with
-    /// [`SpaceSettings::discards`](crate::config::SpaceSettings::discards). It ends with [`Event::Written`] once the device is done with it,
-    /// and that is `Ok` even if the device has refused.
+    /// Discard (TRIM) this range of the device, which may read as anything afterwards. Only emitted with
+    /// [`SpaceSettings::discards`](crate::config::SpaceSettings::discards). It completes with [`Event::Written`], which
+    /// is `Ok` even if the device has refused.
     Discard {
-        /// Its name.
+        /// Identifies the discard in its [`Event::Written`].
         io: IoId,
         /// Bytes from the start of the disk.
         offset: u64,
-        /// Bytes, in whole blocks.
+        /// The length in bytes; a multiple of the block size.
         length: u64,
     },
-    /// Read.
+    /// Read a range of the disk, and complete with [`Event::Read`].
     Read {
-        /// Its name.
+        /// Identifies the read in its [`Event::Read`].
         io: IoId,
-        /// Bytes from the start of the disk; a multiple of the block.
+        /// The start in bytes from the beginning of the disk; block-aligned.
         offset: u64,
-        /// Bytes; a multiple of the block.
+        /// The length in bytes; a multiple of the block size.
         length: u32,
     },
-    /// A frontend's request has ended.
+    /// Reply to a frontend's request.
     DeviceReply {
-        /// On which device.
+        /// The open device that the request was for.
         device: DeviceId,
-        /// Its name.
+        /// The tag of the request.
         tag: Tag,
-        /// How.
+        /// The request's result.
         result: Result<BlockReply, BlockError>,
     },
-    /// Decrypt what a frontend has read, here or on another thread, and answer its request with that.
+    /// Decrypt the data of a frontend's read, on any thread, and reply to the request with it.
     Decrypt {
-        /// On which device.
+        /// The open device that the read was for.
         device: DeviceId,
-        /// Its name.
+        /// The tag of the read request.
         tag: Tag,
-        /// What was read.
+        /// The encrypted data, with the means to decrypt it.
         read: Decryption,
     },
-    /// A control command has ended.
+    /// Reply to a control command.
     CommandReply {
-        /// Its name.
+        /// The id of the command.
         id: CommandId,
-        /// How.
+        /// The command's result.
         result: Result<CommandReply, CommandError>,
     },
-    /// Tell whoever watches the disk.
+    /// Pass a report to the engine, for its state machines, log or metrics.
     Report(Report),
 }
 

@@ -1,4 +1,4 @@
-//! What an administrator sets and sees of rebuilds.
+//! The administrator's limit on rebuilds, and the status of members that are catching up.
 
 use std::num::NonZeroU64;
 
@@ -8,12 +8,12 @@ use cairn_api::ids::ReplicaId;
 /// up from the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum RebuildLimit {
-    /// As fast as the hardware and the clients' latency allow.
+    /// Rebuilds run as fast as the hardware and the clients' latency allow.
     #[default]
     Unlimited,
-    /// What one disk receives of state transfers.
+    /// The rate at which each disk may receive state transfers.
     BytesPerSecond(NonZeroU64),
-    /// Leaders send nothing.
+    /// Leaders send no rebuild traffic.
     Paused,
 }
 
@@ -22,8 +22,8 @@ pub enum RebuildLimit {
 pub struct Backlog {
     /// The member.
     pub replica: ReplicaId,
-    /// What it has been sent lately.
+    /// The recent rate at which the member is sent data.
     pub bytes_per_s: u64,
-    /// An estimate of the payload in the entries that it lacks. During a state transfer, those that follow the state.
+    /// The estimated payload of the entries that the member lacks, or that follow the state which it is receiving.
     pub log_bytes: u64,
 }

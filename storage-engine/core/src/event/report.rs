@@ -6,118 +6,118 @@ use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
 
 use super::{CheckpointReport, CollectionReport, Damage, Difference, Rows, SpaceStatus};
 
-/// Something that whoever watches a disk wants to know.
+/// A notification from a core to its engine.
 #[derive(Debug)]
 pub enum Report {
     /// A committed command for an external state machine, in log order.
     Apply {
         /// The group.
         group: GroupId,
-        /// Its index.
+        /// The command's log index.
         index: LogIndex,
         /// The command, exactly as proposed.
         data: Bytes,
     },
-    /// Commands that an external state machine has not been given were cut off the log ([`super::Command::CutLog`]). What came of them is in
-    /// those that follow.
+    /// Log compaction ([`super::Command::CutLog`]) dropped commands that the external state machine has not applied.
+    /// The commands that follow contain a snapshot of their result.
     Skipped {
         /// The group.
         group: GroupId,
-        /// The last entry that is gone.
+        /// The last entry that was dropped.
         upto: LogIndex,
     },
-    /// Recovery is over; the core serves. Comes once, before any effect but `Read` and `Write`.
+    /// Recovery has finished, and the core serves. Reported once, before any effect but `Read` and `Write`.
     Recovered(RecoverySummary),
-    /// The disk was read, and waits for [`super::Command::Open`] (`Limits::asks_to_open`). If somebody else has it open, or an older copy was put in
-    /// its place, it must never come: nothing was written yet.
+    /// The disk was read but not yet written, and the core waits for [`super::Command::Open`] (`Limits::asks_to_open`).
+    /// That must never be sent if the disk is open elsewhere, or was replaced by an older copy of itself.
     AsksToOpen {
-        /// The number of this opening of the disk: one more than that of the last one that wrote anything.
+        /// The number of this opening of the disk: one more than that of the last opening that wrote anything.
         incarnation: u64,
     },
     /// Recovery refuses the disk, by these rows of its decision table; [`Self::DiskFailed`] with the reason follows.
     RecoveryRefused(Rows),
-    /// The disk cannot be used any further: its state in memory is void. The driver stops the core.
+    /// The disk has failed, and the core's state in memory is invalid. The driver stops the core.
     DiskFailed(String),
     /// A group's leader, as known here, changed.
     LeaderChanged {
         /// The group.
         group: GroupId,
-        /// Who leads.
+        /// The new leader, if there is one.
         leader: Option<ReplicaId>,
-        /// Whether it is the local replica.
+        /// Whether the new leader is the replica on this disk.
         is_local: bool,
     },
     /// A client of a shared volume has writes waiting, and is not its writer. Repeated while they wait.
     WantsTakeover(GroupId, ClientId),
-    /// Replicas of a volume differ. Repeated until [`super::Command::SetComparison`] has it.
+    /// Replicas of a volume differ. Repeated until [`super::Command::SetComparison`] confirms that this is recorded.
     ReplicasDiffer {
         /// The volume.
         group: GroupId,
         /// The leader that they differ from.
         by: ReplicaId,
-        /// Which do.
+        /// The replicas that differ.
         difference: Difference,
     },
-    /// Damaged blocks were noticed or repaired: for the counters.
+    /// For metrics: corrupt blocks were detected, repaired or found unrepairable.
     Damage {
         /// The group.
         group: GroupId,
-        /// What happened to them.
+        /// What happened to the blocks.
         damage: Damage,
-        /// How many.
+        /// The number of blocks.
         blocks: u64,
     },
-    /// Data of a state was received: for the counters.
+    /// For metrics: data of a state transfer was received.
     CaughtUp {
-        /// Bytes.
+        /// The bytes received.
         bytes: u64,
     },
-    /// Blocks of a base were copied into a clone: for the counters.
+    /// For metrics: flattening has copied blocks from a clone's base.
     Filled {
-        /// How many.
+        /// The number of blocks copied.
         blocks: u64,
     },
-    /// Blocks were read through for damage: for the counters.
+    /// For metrics: blocks were scrubbed.
     Scrubbed {
-        /// How many.
+        /// The number of blocks scrubbed.
         blocks: u64,
-        /// A pass has come to its end.
+        /// Whether this completes a scrub pass.
         is_over: bool,
     },
-    /// Whether the disk keeps the structures that a start reads. If not, it must be evacuated while it still runs.
+    /// Whether the metadata that recovery reads is intact. If not, the disk must be evacuated before it stops.
     Startable(bool),
-    /// A request has waited for its volume's limits: for the counters.
+    /// For metrics: a request was delayed by its volume's QoS limits.
     Throttled {
         /// The volume.
         group: GroupId,
-        /// Nanoseconds.
+        /// The delay in nanoseconds.
         nanos: u64,
     },
-    /// A checkpoint is durable: for the counters.
+    /// For metrics: a checkpoint has become durable.
     Checkpointed(CheckpointReport),
-    /// Live blocks were moved, or a segment is empty: for the counters.
+    /// For metrics: garbage collection has relocated live blocks or emptied a segment.
     Collected(CollectionReport),
-    /// What the disk's space is used for: at the start, and at most once a second, when it has changed.
+    /// The disk's space usage. Reported at the start, and then at most once a second if it has changed.
     Space(SpaceStatus),
-    /// The volumes whose clients have waited here for long, each with its oldest request's age: every second while there are any,
-    /// and once when there are none any more.
+    /// The volumes whose client requests are stalled here, each with the age of its oldest request. Reported every
+    /// second while there are any, and once more, empty, afterwards.
     Stalled(Vec<(GroupId, std::time::Duration)>),
-    /// A client's read or write was answered: for the counters.
+    /// For metrics: a client's read or write has completed.
     Served {
         /// The volume.
         group: GroupId,
-        /// Whether it was a write.
+        /// Whether the request was a write.
         is_write: bool,
-        /// Its length.
+        /// The request's length.
         bytes: u32,
-        /// Nanoseconds from its arrival to its reply.
+        /// The request's latency in nanoseconds, from arrival to reply.
         nanos: u64,
     },
-    /// A stage of a write took so long: for the histograms.
+    /// For latency histograms: the duration of one stage of a write.
     Measured {
-        /// Which stage.
+        /// The stage that was timed.
         stage: Stage,
-        /// Nanoseconds.
+        /// The stage's duration in nanoseconds.
         nanos: u64,
     },
 }
@@ -129,9 +129,9 @@ pub enum Stage {
     Queue,
     /// From a frame's submission to its completion.
     Disk,
-    /// From proposal to the majority's acknowledgement.
+    /// From an entry's proposal to its acknowledgement by a quorum.
     Replication,
-    /// From proposal to apply.
+    /// From an entry's proposal until it is applied.
     Commit,
 }
 
@@ -144,11 +144,11 @@ pub struct RecoverySummary {
     pub entries: u64,
     /// Segments in use.
     pub segments: u32,
-    /// Which opening of the log this is: higher than any before.
+    /// The number of this opening of the log, higher than any before.
     pub incarnation: u64,
     /// Whether a torn tail was cut off.
     pub torn_tail: bool,
-    /// The rows of the decision table that were met.
+    /// The rows of recovery's decision table that applied to this disk.
     pub rows: Rows,
     /// Groups found.
     pub groups: Vec<GroupId>,

@@ -9,42 +9,42 @@ use cairn_api::units::{BLOCK_BYTES, Lba};
 /// Blocks that are fetched together when a client needs one of them: 256 KiB.
 pub const CHUNK_BLOCKS: u64 = 64;
 
-/// One request to the leader. Each may be repeated, by any number of workers.
+/// A restore worker's request to the volume's leader. Each is idempotent, and any number of workers may send it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RestoreStep {
     /// Asks for the chunks that clients wait for.
     Wanted,
-    /// Writes these where the volume has nothing of its own yet.
+    /// Writes blocks of the backup, except where the volume has been written since the restore began.
     Supply(Vec<Supplied>),
-    /// The backup has lost this chunk: reads of what is missing there fail, for some seconds.
+    /// The backup has lost this chunk. For some seconds, reads of its unrestored blocks fail instead of waiting.
     Lost(u64),
-    /// The backup lacks these blocks, because its volume had lost them. They are lost here too.
+    /// Marks blocks as lost, because the volume that was backed up had lost them.
     MarkLost {
-        /// At most as many as an entry has.
+        /// The lost blocks, at most as many as fit into one log entry.
         blocks: Range<u64>,
-        /// With `None`, only where the volume has nothing of its own yet. Otherwise everywhere, if this is the volume's holder.
+        /// With `None`, only unwritten blocks are marked. Otherwise all are, provided that this is the volume's holder.
         standby: Option<Holder>,
     },
-    /// All data below a block has been supplied: what is still missing there is zeros.
+    /// All data below a block has been supplied, so the blocks that are still missing there are zeros.
     Complete {
-        /// That block.
+        /// The block below which the restore is complete.
         below: Lba,
-        /// The volume's generation in which all of that data was supplied. Any other refuses the step.
+        /// The volume's salvage generation when the data was supplied. The step is refused if it has changed.
         generation: u8,
     },
 }
 
-/// Blocks of a backup, at most as many as an entry has.
+/// Consecutive blocks of a backup, at most as many as fit into one log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Supplied {
-    /// Which.
+    /// The addresses of the blocks in the volume.
     pub blocks: Range<u64>,
-    /// As they are stored, so encrypted if the volume is; empty for zeros.
+    /// The blocks as they are stored, so encrypted if the volume is; empty for zeros.
     pub data: Bytes,
 }
 
 impl Supplied {
-    /// Some of its blocks.
+    /// The given subrange of these blocks, with its data.
     #[allow(clippy::cast_possible_truncation, reason = "it is in memory")]
     pub(crate) fn part(&self, blocks: Range<u64>) -> Self {
         let place = |block: u64| (((block - self.blocks.start) * BLOCK_BYTES) as usize).min(self.data.len());

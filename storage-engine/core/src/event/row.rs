@@ -1,9 +1,9 @@
-//! The rows of the decision table of recovery, `docs/internals/recovery-table.md`, by name: each recovery says which of them decided
-//! it, so that a test can tell a row that was never met from one that was.
+//! The rows of recovery's decision table, `docs/internals/recovery-table.md`. Each recovery reports the rows that
+//! applied, so that tests can check that all are covered.
 
 use std::fmt;
 
-/// Declares the enum and everything that must cover all of it.
+/// Declares the `Row` enum, with its list of variants and their names.
 macro_rules! rows {
     ($($variant:ident, $name:literal: $meaning:literal.)*) => {
         /// A row of the decision table. `n` is the first frame that is missing or bad.
@@ -16,10 +16,10 @@ macro_rules! rows {
         }
 
         impl Row {
-            /// Every one, in the order of the table.
+            /// All rows, in the order of the table.
             pub const ALL: &[Self] = &[$(Self::$variant),*];
 
-            /// Its name in the table.
+            /// The row's name in the table.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$variant => $name),*
@@ -65,19 +65,19 @@ impl Row {
         Self::ALL.iter().copied().find(|row| row.name() == name)
     }
 
-    /// Whether a disk can bring it about, so that whoever injects every fault of disks is to meet it. The others are
-    /// of disks that were written by something else.
+    /// Whether a disk fault can cause this row, so that fault injection must cover it. The others need a disk that
+    /// another program wrote.
     pub const fn is_fault_of_disks(self) -> bool {
         !matches!(self, Self::NewerBuild)
     }
 }
 
-/// A set of rows.
+/// A set of rows of recovery's decision table.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct Rows(u32);
 
 impl Rows {
-    /// None.
+    /// The empty set.
     pub const fn none() -> Self {
         Self(0)
     }
@@ -87,17 +87,17 @@ impl Rows {
         self.0 |= 1 << row as u32;
     }
 
-    /// Adds those of another set.
+    /// Adds all rows of another set.
     pub const fn extend(&mut self, other: Self) {
         self.0 |= other.0;
     }
 
-    /// Whether it has this row.
+    /// Whether the set contains `row`.
     pub const fn contains(self, row: Row) -> bool {
         self.0 & 1 << row as u32 != 0
     }
 
-    /// Its rows in the order of the table.
+    /// The rows of the set, in the order of the table.
     pub fn iter(self) -> impl Iterator<Item = Row> {
         Row::ALL.iter().copied().filter(move |row| self.contains(*row))
     }

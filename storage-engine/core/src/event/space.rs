@@ -6,52 +6,52 @@ use std::time::Duration;
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::units::BLOCK_BYTES;
 
-/// What the segments of a disk are used for, and how much of what they hold is alive.
+/// A disk's space usage: its segments by purpose, and how much of their content is live.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SpaceStatus {
     /// Bytes of one segment.
     pub segment_bytes: u64,
-    /// Segments of the disk: the sum of those that follow.
+    /// All segments of the disk: the sum of `free`, `log`, `data`, `cold`, `index` and `dead`.
     pub segments: u32,
-    /// Segments that may be begun anew.
+    /// Segments that are free for reuse.
     pub free: u32,
-    /// Segments that the log is in, as a start would read it.
+    /// Segments of the log that recovery would replay.
     pub log: u32,
-    /// Segments that the log was in, which hold live blocks or are not free yet.
+    /// Former log segments that still have live blocks, or are not freed yet.
     pub data: u32,
-    /// Segments of blocks that collection has moved.
+    /// Segments of blocks that garbage collection has relocated.
     pub cold: u32,
-    /// Segments of checkpoints.
+    /// Segments that contain checkpoints.
     pub index: u32,
-    /// Segments that are free when what is under way there has ended.
+    /// Segments that become free once their pending I/O has completed.
     pub dead: u32,
-    /// Of the free ones, those that are kept for what gives space back.
+    /// The free segments that are reserved for operations which free space.
     pub reserve: u32,
-    /// Blocks of 4 KiB that a map names.
+    /// The 4 KiB blocks that some block map refers to.
     pub live_blocks: u64,
-    /// Blocks of capacity that the maps take beyond their allowance.
+    /// Blocks of capacity that are charged for block maps beyond their free allowance.
     pub charged_blocks: u64,
     /// Blocks of capacity that state transfers in progress have reserved.
     pub transfer_blocks: u64,
-    /// Blocks of payload that the disk takes at most.
+    /// The disk's usable capacity, in blocks of payload.
     pub capacity_blocks: u64,
-    /// Blocks of payload that can be written before collection must give some back.
+    /// Blocks of payload that can be written before garbage collection must free more.
     pub free_blocks: u64,
     /// Blocks of garbage that cannot be freed, because their segments have the unreadable last copy of a block. 0 unless writers wait
     /// for space, or are about to.
     pub pinned_blocks: u64,
     /// Replicas that cannot keep up because the disk is full.
     pub starved: u32,
-    /// Bytes of memory that the leaves of the maps take.
+    /// The memory that the leaves of all block maps use.
     pub map_bytes: u64,
-    /// Leaves that were read back since the start.
+    /// Evicted block map leaves that were read back since the core started.
     pub map_pages_read: u64,
-    /// Replicas that do not hibernate.
+    /// The number of replicas that are not hibernating.
     pub awake: u64,
 }
 
 impl SpaceStatus {
-    /// Blocks of capacity in use. Transfers are left out, because the planner counts the replicas that are on their way.
+    /// Blocks of capacity in use. State transfers are left out: the planner counts those replicas itself.
     pub const fn used_blocks(&self) -> u64 {
         self.live_blocks + self.charged_blocks
     }
@@ -72,55 +72,56 @@ impl SpaceStatus {
         self.pinned_blocks * BLOCK_BYTES
     }
 
-    /// Bytes that the disk takes at most.
+    /// The disk's usable capacity in bytes.
     pub const fn capacity_bytes(&self) -> u64 {
         self.capacity_blocks * BLOCK_BYTES
     }
 }
 
-/// No write fails sooner for a disk on which the bin has data, neither after it began to wait nor after the last deletion there.
+/// How long a write waits at least on a full disk that has data in the recycle bin, counted both from the start of its
+/// wait and from the last deletion there.
 pub const BIN_WAIT: Duration = Duration::from_secs(10);
 
-/// What can wait for a disk's capacity.
+/// The kind of operation that waits for capacity on a full disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Waiter {
     /// A write of a client, a revert, a restore or a flattening, in a group that is led here. The disk may be a follower's.
     Write,
-    /// A replica on this disk that is rebuilt, or catches up.
+    /// A replica on this disk that is being rebuilt or is catching up.
     CatchUp,
 }
 
-/// What has found no capacity on disks with data in the bin.
+/// The operations that have run out of capacity on disks with data in the recycle bin.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Shortages {
-    /// The most blocks that each has needed at once.
+    /// The most blocks that each waiter has needed at once, by disk and group.
     pub blocks: BTreeMap<(DiskId, GroupId, Waiter), u64>,
-    /// A write may take one of so many shares of this disk's free capacity.
+    /// The number of shares into which this disk's free capacity is divided. A write may use one.
     pub shares: u64,
-    /// Free blocks of this disk that are in no share.
+    /// The free blocks of this disk that are kept as headroom, outside all shares.
     pub margin_blocks: u64,
 }
 
-/// What a checkpoint came to, for those who count.
+/// Statistics of one checkpoint, for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CheckpointReport {
-    /// Its generation: how many there were.
+    /// The checkpoint's sequence number on its disk.
     pub generation: u64,
-    /// Leaf pages that it wrote.
+    /// The block map leaf pages that the checkpoint wrote.
     pub pages: u64,
-    /// Bytes of pages and table that it wrote.
+    /// The bytes of pages and table that the checkpoint wrote.
     pub bytes: u64,
-    /// Segments that it freed.
+    /// The segments that the checkpoint freed.
     pub segments_freed: u64,
 }
 
-/// What collection has done since the core was started.
+/// Totals of garbage collection since the core started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CollectionReport {
     /// Segments that were emptied.
     pub segments: u64,
-    /// Blocks that were moved.
+    /// Live blocks that were relocated.
     pub blocks: u64,
-    /// Of those, the ones that were moved to put volumes in order.
+    /// The part of `blocks` that was relocated to defragment volumes.
     pub blocks_ordered: u64,
 }

@@ -4,28 +4,28 @@ use std::time::Duration;
 
 use cairn_api::ids::{GroupId, SnapshotId};
 
-/// How long a write barrier lasts at most. A coordinator needs a few round trips; what clients notice is a pause.
+/// The longest that writes stay quiesced. A group snapshot needs a few round trips, and clients only see a pause.
 pub const BARRIER_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// A request of a coordinator, to the leader of a volume.
+/// A request from the coordinator of a group snapshot to the leader of one of its volumes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BarrierRequest {
     /// The volume.
     pub group: GroupId,
-    /// What the coordinator's attempt is called: no other is ever called the same.
+    /// The unique id of the coordinator's attempt.
     pub token: u64,
-    /// What to do.
+    /// The step to perform.
     pub step: BarrierStep,
 }
 
-/// What a coordinator asks for.
+/// A step of a group snapshot on one volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BarrierStep {
-    /// Quiesce writes; refused while another attempt does.
+    /// Quiesce writes. Refused while another attempt has them quiesced.
     Begin,
-    /// Make this snapshot, which nobody else ever asks for, if the barrier has lasted since; replies as
-    /// [`crate::event::Command::CreateSnapshot`]. That ends the barrier.
+    /// Create this snapshot, whose id is unique to the attempt, if writes have stayed quiesced since `Begin`. Replies
+    /// as [`crate::event::Command::CreateSnapshot`] does, and resumes writes.
     Take(SnapshotId),
-    /// Let the writes go on; over already is over.
+    /// Resume writes. Idempotent.
     End,
 }

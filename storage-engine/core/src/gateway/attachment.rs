@@ -31,51 +31,50 @@ use crate::membership::first_epoch;
 use crate::mutation::{Seeded, mutated};
 use crate::time::Timestamp;
 
-/// How long a first write waits for a holder that may be gone, beyond the time after which it counts as gone.
+/// How long beyond the holder timeout a first write waits for the previous holder to expire.
 pub(super) const BUSY_GRACE: Duration = Duration::from_secs(1);
 /// The pause between attempts to take a volume that another node holds.
 const BUSY_PAUSE: Duration = Duration::from_millis(500);
-/// How long giving back is tried: then the others wait until this holder counts as gone.
+/// How long a gateway tries to detach. After that, the next holder has to wait for the holder timeout.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between attempts to give back. A member may refuse in the same turn, if it is of this core: without a pause the two
-/// would go on for ever.
+/// The pause between attempts to detach. A local replica refuses at once, so without a pause the two would spin.
 const DETACH_PAUSE: Duration = Duration::from_millis(20);
 
-/// An attachment that nobody needs any more.
+/// An unused attachment that is being released.
 #[derive(Clone, Copy, Debug)]
 struct GivingBack {
     epoch: Epoch,
     since: Timestamp,
     asked: Option<SentRequest>,
-    /// Nobody is asked before.
+    /// The earliest time for the next detach request.
     not_before: Timestamp,
 }
 
-/// The gateway's hold on the volume.
+/// The gateway's view of the volume's attachment: its exclusive right to write.
 #[derive(Debug)]
 pub(super) struct Attachment {
-    /// For whom the volume is held, or would be.
+    /// The holder that the volume is attached to, or would be attached to on the next write.
     holder: Holder,
     epoch: Option<Epoch>,
-    /// It was held and nobody is known to have taken it: taking it again is a renewal.
+    /// Whether the next attach is a renewal: the volume was attached here, and nobody is known to have taken it.
     is_renewal: bool,
-    /// The request for it that is under way.
+    /// The attach request in flight.
     asked: Option<SentRequest>,
-    /// The connection on whose behalf it was last asked for, unless that was a renewal.
+    /// When the connection was opened that caused the last attach request, unless that was a renewal.
     asked_for: Option<Opened>,
     giving_back: Option<GivingBack>,
-    /// Since when another node's hold has been in the way.
+    /// Since when attaching has failed because another node holds the volume.
     busy_since: Option<Timestamp>,
     not_before: Timestamp,
 }
 
 impl Attachment {
-    /// For `holder`, who does not have the volume yet.
+    /// An attachment for `holder` that is not granted yet.
     pub(super) fn of(holder: Holder) -> Self {
         Self {
             holder,
             epoch: None,
-            // What was handed to a client can only be renewed.
+            // Only the control plane attaches a named client, so its gateway can only renew.
             is_renewal: holder.client().is_some(),
             asked: None,
             asked_for: None,
@@ -85,12 +84,12 @@ impl Attachment {
         }
     }
 
-    /// Whether it was handed to a client, which may come back for it.
+    /// Whether the holder is a named client, which keeps the attachment while it is disconnected.
     pub(super) fn is_named(&self) -> bool {
         self.holder.client().is_some()
     }
 
-    /// The term that it is held for, if the volume is shared.
+    /// The writer's term that the attachment belongs to, if the volume is shared.
     pub(super) fn term(&self) -> Option<u64> {
         self.holder.term()
     }
@@ -99,12 +98,12 @@ impl Attachment {
         self.epoch
     }
 
-    /// Whether this gateway has had the volume, and has neither lost it nor given it back since: as far as it knows.
+    /// Whether this gateway has had the attachment, and as far as it knows has neither lost nor released it since.
     pub(super) const fn was_granted(&self) -> bool {
         self.is_renewal
     }
 
-    /// The request for it that is under way.
+    /// The attach request in flight.
     pub(super) const fn asked(&self) -> Option<SentRequest> {
         self.asked
     }
@@ -121,7 +120,7 @@ impl Attachment {
             .any(|asked| asked.request == request)
     }
 
-    /// A write under the present epoch is in doubt, or a request for the attachment is: take it anew.
+    /// Drops the epoch because a write or an attach request has an unknown outcome. The next write attaches again.
     pub(super) fn doubt(&mut self) {
         self.is_renewal |= self.epoch.take().is_some();
         self.asked = None;
@@ -136,7 +135,7 @@ impl Attachment {
         }
     }
 
-    /// When to go on with giving it back.
+    /// When to retry a pending detach.
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         let waits = self.giving_back.filter(|giving_back| giving_back.asked.is_none());
         waits.map(|giving_back| giving_back.not_before)
@@ -148,7 +147,7 @@ impl Part {
         matches!(&self.piece, PartKind::Blocks(piece) if piece.is_write())
     }
 
-    /// Whether it may be sent only while this node holds the volume.
+    /// Whether this part of a request may be sent only while the volume is attached here.
     pub(super) fn needs_attachment(&self, seeded: Seeded) -> bool {
         let is_edge = self.is_edge && !mutated!(seeded, EdgesBeforeAttachment);
         is_edge || self.is_write()
@@ -156,7 +155,7 @@ impl Part {
 }
 
 impl Gateway {
-    /// Asks for the attachment unless that is under way.
+    /// Sends an attach request, unless one is in flight or a retry is not due yet.
     pub(super) fn attach(&mut self, context: &mut DiskContext) {
         if self.attachment.asked.is_some() || context.now < self.attachment.not_before {
             return;
@@ -212,7 +211,7 @@ impl Gateway {
         }
     }
 
-    /// Another node holds the volume and is alive: wait as long as it could be gone, then give up.
+    /// Another holder is alive: retries attaching until that could have timed out, then fails the writes.
     fn busy(&mut self, context: &mut DiskContext, holder: &str) {
         let since = *self.attachment.busy_since.get_or_insert(context.now);
         if context.now.since(since) < context.config.timing.holder_timeout + BUSY_GRACE {
@@ -229,7 +228,7 @@ impl Gateway {
         );
     }
 
-    /// The volume has passed to somebody else: those who had it here may not write any more, now or later.
+    /// The volume was attached elsewhere: permanently fences the former holder's devices here, and fails their writes.
     fn fence(&mut self, context: &mut DiskContext, current: Epoch) {
         tracing::warn!(group = %self.spec.group, epoch = %current, "fenced: the volume was attached elsewhere");
         let holder = self.attachment.holder;
@@ -241,8 +240,8 @@ impl Gateway {
         self.fail_writes(context, &BlockError::Fenced { current: current.get() });
     }
 
-    /// The volume is in this generation by now. Who had it before a salvage is fenced at once, so that a client that connects later is
-    /// not fenced with them.
+    /// Notes the volume's salvage generation. A holder from before a salvage is fenced at once, so that a client that
+    /// connects later is not fenced with it.
     pub(super) fn note_generation(&mut self, context: &mut DiskContext, generation: u8) {
         if self
             .attachment
@@ -253,7 +252,7 @@ impl Gateway {
         }
     }
 
-    /// What the leader says without having been asked: the volume was taken away from here.
+    /// Handles the leader's unsolicited notice that this gateway has lost the attachment.
     pub(super) fn told(&mut self, context: &mut DiskContext, result: &GatewayResult) {
         if let GatewayResult::Failed(BlockError::Fenced { current }) = result
             && self.attachment.epoch.is_some_and(|epoch| epoch.get() < *current)
@@ -262,7 +261,7 @@ impl Gateway {
         }
     }
 
-    /// The control plane has handed the volume over, through this gateway. Whoever had it elsewhere is told by the leader.
+    /// Adopts the control plane's change of the attachment. The leader notifies a former holder elsewhere.
     pub(super) fn handed(&mut self, context: &mut DiskContext, change: AttachmentChange, epoch: Epoch) {
         if change
             .holder
@@ -281,7 +280,7 @@ impl Gateway {
         }
     }
 
-    /// The volume is held for `holder` from here on, and what others have under way is given up.
+    /// Switches the attachment to `holder`, and fails the pending writes of the previous one.
     pub(super) fn hold_for(&mut self, context: &mut DiskContext, holder: Holder) {
         if self.attachment.holder != holder {
             let left = BlockError::Busy {
@@ -292,8 +291,8 @@ impl Gateway {
         }
     }
 
-    /// A client that named itself is connected. It was let in because the volume is its own; should somebody else have been given it
-    /// since, and be here already, then that one keeps it.
+    /// A named client has connected, to which the control plane had attached the volume. If the volume has since passed
+    /// to another client that is connected here, that one keeps it.
     pub(super) fn welcome(&mut self, context: &mut DiskContext, holder: Holder) {
         if self.attachment.holder == holder || !self.keeps_out(holder) {
             self.hold_for(context, holder);
@@ -301,7 +300,8 @@ impl Gateway {
         }
     }
 
-    /// Whether somebody is connected for whom the volume is held. Anonymous clients do not keep out the writer of a shared volume.
+    /// Whether the current holder is connected, and so excludes `other`. Anonymous clients do not exclude the writer of
+    /// a shared volume.
     fn keeps_out(&self, other: Holder) -> bool {
         let holder = self.attachment.holder;
         (self.attachment.is_named() || other.term().is_none())
@@ -344,8 +344,8 @@ impl Gateway {
         Ok(())
     }
 
-    /// Whether the attachment was given back: what a member refuses that leads no more, or not yet, is offered again, or the
-    /// next holder would wait until this one counts as dead.
+    /// Handles the reply to a detach. A refusal by a non-leader or a busy leader is retried, or the next holder would
+    /// have to wait for the holder timeout.
     fn given_back(&mut self, context: &mut DiskContext, asked: ReplicaId, result: &GatewayResult) {
         match result {
             GatewayResult::NotLeader { leader } => self.note_hint(context, asked, *leader),
@@ -354,7 +354,7 @@ impl Gateway {
         }
     }
 
-    /// Gives the attachment back once no frontend is left. Whoever comes meanwhile takes it anew.
+    /// Releases the attachment once no frontend uses the volume. A client that connects meanwhile attaches again.
     pub(super) fn detach_if_unused(&mut self, context: &mut DiskContext) {
         let is_needed = !self.operations.is_empty() || self.serves_volume();
         if !is_needed && self.attachment.is_named() {

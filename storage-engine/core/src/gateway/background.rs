@@ -21,36 +21,36 @@ use crate::event::Member;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// Blocks of one part: a client may have to wait for a whole one.
+/// Background reads are split into parts of this many blocks, since a client's request may queue behind one.
 const PART_BLOCKS: u32 = 16;
 /// Parts in flight: 2 MiB, which keep an idle disk busy.
 const WINDOW: usize = 32;
-/// For so long a replica that refused is passed over. It may just not have applied the snapshot yet.
+/// How long a replica that refused a read is avoided. It may just not have applied the snapshot yet.
 const REFUSED_PAUSE: Duration = Duration::from_millis(500);
-/// The same, if it did not deliver.
+/// How long a replica that did not deliver a read in time is avoided.
 const SILENT_PAUSE: Duration = Duration::from_secs(10);
-/// The pause after `Retry`.
+/// The pause before resending a read that a replica did not serve.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// How often the time for a part doubles, so that slow disks are read in the end.
+/// How often the timeout of a background read doubles, so that slow disks are eventually read too.
 const DOUBLINGS_MAX: u32 = 4;
 
-/// Why a replica is passed over. If all are, the first reason is the more promising one.
+/// Why a replica is avoided as a source of reads. If all are avoided, the first variant is preferred.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Failure {
     Silent,
     Refused,
 }
 
-/// See the module.
+/// A gateway's queued and in-flight background reads.
 #[derive(Debug, Default)]
 pub(super) struct Background {
     unsent: VecDeque<u64>,
-    /// Parts by the numbers of their requests, and so by age.
+    /// The parts in flight, by request number and thus by age.
     sent: BTreeMap<u64, (u64, SentRequest)>,
-    /// Replicas that are passed over: why, and until when.
+    /// The replicas that are avoided as sources: why, and until when.
     avoided: BTreeMap<ReplicaId, (Failure, Timestamp)>,
     not_before: Timestamp,
-    /// Since when there have been only `Retry` replies.
+    /// Since when all replies have been `Retry`.
     retrying_since: Option<Timestamp>,
     doublings: u32,
 }
@@ -64,7 +64,7 @@ impl Background {
         !self.unsent.is_empty() || !self.sent.is_empty()
     }
 
-    /// What was sent to this disk will not be answered.
+    /// Requeues the parts in flight to `disk`, which will not answer them.
     pub(super) fn recall(&mut self, disk: DiskId) {
         self.sent.retain(|_, (part, sent)| {
             if sent.disk == disk {
@@ -75,7 +75,7 @@ impl Background {
     }
 }
 
-/// Cuts a read into parts for the background.
+/// Splits a background read into parts of at most [`PART_BLOCKS`].
 pub(super) fn cut(part: &PartKind) -> Vec<PartKind> {
     let PartKind::Blocks(RequestPiece::Read { lba, blocks, snapshot }) = *part else {
         return vec![part.clone()];
@@ -93,7 +93,7 @@ pub(super) fn cut(part: &PartKind) -> Vec<PartKind> {
 }
 
 impl Gateway {
-    /// Sends as many parts as the window allows.
+    /// Sends queued background reads as far as the window allows.
     pub(super) fn send_background(&mut self, context: &mut DiskContext) {
         while let Some(&part) = self.background.unsent.front() {
             let Some(op) = self.wanted_read(part) else {
@@ -113,7 +113,7 @@ impl Gateway {
         }
     }
 
-    /// The request for a part, unless its reader is gone.
+    /// The read request for a part; `None` if its client has disconnected.
     fn wanted_read(&self, part: u64) -> Option<GatewayOp> {
         let part: &Part = self.parts.get(part)?;
         match (self.operations.get(part.operation)?.client, &part.piece) {
@@ -124,7 +124,7 @@ impl Gateway {
         }
     }
 
-    /// The replica to read from. Those that were silent are tried again early if there is no other.
+    /// The best replica for background reads. One that is being avoided is chosen only if there is no other.
     fn source(&self, context: &DiskContext) -> Option<Member> {
         let is_local = |member: &Member| member.disk == context.config.disk;
         let avoided = |member: &Member| self.background.avoided.get(&member.replica).copied();
@@ -135,7 +135,7 @@ impl Gateway {
             .min_by_key(|member| (avoided(member), self.is_leader(member.replica), !is_local(member)))
     }
 
-    /// A replica's reply to a part.
+    /// Handles a replica's reply to a background read.
     pub(super) fn background_reply(&mut self, context: &mut DiskContext, request: u64, result: GatewayResult) {
         let state: &mut Background = &mut self.background;
         let Some((part, sent)) = state.sent.remove(&request) else {
@@ -165,7 +165,7 @@ impl Gateway {
         state.not_before = context.now.after(RETRY_PAUSE);
     }
 
-    /// Gives up on a replica that has not answered in time.
+    /// Avoids a replica whose background read has timed out, and requeues what was sent to it.
     pub(super) fn check_background(&mut self, context: &DiskContext) {
         let state: &mut Background = &mut self.background;
         if state.sent.is_empty() && state.avoided.is_empty() {

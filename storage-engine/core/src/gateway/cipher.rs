@@ -25,7 +25,7 @@ use crate::disk::DiskContext;
 use crate::memory::Memory;
 use crate::mutation::{Seeded, mutated};
 
-/// How the payloads of a volume are turned into what is stored, and back. Of a volume without encryption they are that.
+/// Encrypts a volume's writes and decrypts its reads. For an unencrypted volume it passes data through.
 #[derive(Clone)]
 pub(super) struct Seal {
     cipher: Option<Arc<VolumeCipher>>,
@@ -46,7 +46,7 @@ impl Seal {
         self.cipher.is_none()
     }
 
-    /// What is stored of whole blocks, of which the first is `lba`.
+    /// Encrypts whole blocks, of which the first is `lba`.
     pub(super) fn seal(&self, lba: Lba, plain: &Bytes) -> Bytes {
         let Some(cipher) = &self.cipher else {
             return plain.clone();
@@ -56,7 +56,7 @@ impl Seal {
             .filled(plain.len(), &mut |out| cipher.encrypt(first, plain, out))
     }
 
-    /// The same for an unaligned write, whose blocks were read before and merged.
+    /// Encrypts the blocks of an unaligned write, after they were merged with their old content.
     pub(super) fn seal_merged(&self, lba: Lba, plain: &Bytes) -> Bytes {
         if mutated!(self.seeded, UnalignedInClear) {
             return plain.clone();
@@ -64,7 +64,7 @@ impl Seal {
         self.seal(lba, plain)
     }
 
-    /// What clients see of an answer that begins with block `first`.
+    /// Decrypts the data in the reply to a read that starts at block `first`.
     pub(super) fn open(&self, first: Lba, pieces: Vec<BlockPiece>) -> Result<Vec<BlockPiece>, BlockError> {
         if self.is_plain() {
             return Ok(pieces);
@@ -92,14 +92,14 @@ impl Seal {
         Ok(opened)
     }
 
-    /// The same of whole blocks of data.
+    /// Decrypts whole blocks, of which the first is `lba`.
     pub(super) fn open_blocks(&self, lba: Lba, stored: Bytes) -> Bytes {
         let Some(cipher) = &self.cipher else { return stored };
         self.memory
             .filled(stored.len(), &mut |out| cipher.decrypt(self.tweak(lba), &stored, out))
     }
 
-    /// What the partial block of an unaligned write held.
+    /// Decrypts the old content of a block that an unaligned write covers in part.
     pub(super) fn open_edge(&self, block: u64, pieces: Vec<BlockPiece>) -> Result<Vec<BlockPiece>, BlockError> {
         if mutated!(self.seeded, EdgesInCipher) {
             return Ok(pieces);
@@ -107,14 +107,14 @@ impl Seal {
         self.open(Lba(block), pieces)
     }
 
-    /// The plaintext of an operation whose parts are made: nobody needs it any more, and it would be kept until the reply.
+    /// Frees a write's plaintext once its parts are encrypted. It would otherwise be kept until the reply.
     pub(super) fn forget_plaintext(&self, op: &mut BlockOp) {
         if let (BlockOp::Write { data, .. }, false) = (op, self.is_plain()) {
             *data = Bytes::new();
         }
     }
 
-    /// What is sent again is what was sent. The fault that this is here for encrypts when it sends.
+    /// Leaves a resent part unchanged, except that the seeded bug `ReencryptedOnResend` encrypts it again.
     pub(super) fn send_again(&self, piece: &mut PartKind) {
         if let PartKind::Blocks(RequestPiece::Write {
             lba,
@@ -135,7 +135,7 @@ impl Seal {
         lba
     }
 
-    /// The fault that takes zeros for data.
+    /// The seeded bug `HoleDecrypted`, which treats holes as data to decrypt.
     fn noisy(&self, piece: BlockPiece) -> BlockPiece {
         match piece {
             BlockPiece::Zeros(blocks) if mutated!(self.seeded, HoleDecrypted) => {

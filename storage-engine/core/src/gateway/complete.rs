@@ -12,8 +12,7 @@ use crate::disk::DiskContext;
 use crate::event::{Base, CommandError, CommandReply, Decryption, Effect};
 use crate::mutation::mutated;
 
-/// Bytes of the shortest read of an encrypted volume that may be decrypted on another thread: to wake that costs as much as to decrypt
-/// some tens of KiB.
+/// The shortest read that may be decrypted on another thread. Waking one costs as much as decrypting some tens of KiB.
 const DECRYPTED_APART_MIN: u32 = 128 << 10;
 
 impl Gateway {
@@ -36,15 +35,15 @@ impl Gateway {
             GatewayResult::Failed(BlockError::OutOfRange { .. })
                 if !self.reads_snapshot(part) && !mutated!(context.seeded, RangeRefusalTrusted) =>
             {
-                // Within what the volume is known to have or to get: the leader has not heard of that yet.
+                // The range is within the size that the gateway knows, so the leader has not applied the expansion yet.
                 self.send_again(part);
                 self.pause(context);
             }
             GatewayResult::Failed(BlockError::Fenced { .. })
                 if self.parts.get(part).is_some_and(super::Part::is_write) =>
             {
-                // Refused under the epoch it was sent with. If this node still holds the volume, a delayed request of
-                // its own raised the epoch, and renewing succeeds; if not, renewing is what finds out.
+                // The write's epoch was rejected. If this node still holds the volume, a delayed request of its own
+                // raised the epoch, and a renewal succeeds. If not, the renewal fails and reveals that.
                 self.send_again(part);
                 if sent.map(|sent| sent.epoch) == self.attachment.epoch() {
                     self.attachment.doubt();
@@ -63,14 +62,15 @@ impl Gateway {
         }
     }
 
-    /// Whether a part asks for a snapshot, whose size is what it was when the snapshot was made.
+    /// Whether a part reads a snapshot, which keeps its size when the volume is expanded.
     fn reads_snapshot(&self, part: u64) -> bool {
         let part = self.parts.get(part);
         let operation = part.and_then(|part| self.operations.get(part.operation));
         operation.is_some_and(|operation| operation.snapshot.is_some())
     }
 
-    /// A kernel that waits for a block of a backup connects anew every few seconds, and leaves its reads behind.
+    /// Whether a part is a disconnected client's read of a volume that is being restored. A kernel that waits for a
+    /// block of the backup reconnects every few seconds, and abandons its reads.
     fn is_read_for_nobody(&self, part: u64) -> bool {
         let operation: Option<&Operation> = self
             .parts
@@ -132,7 +132,7 @@ impl Gateway {
         }
     }
 
-    /// Ends an operation, and starts those that waited for its range.
+    /// Completes an operation, and starts those that waited for its range lock.
     pub(super) fn finish(&mut self, context: &mut DiskContext, number: u64) {
         let Some(operation) = self.operations.remove(number) else {
             return;
@@ -164,7 +164,7 @@ impl Gateway {
                 let bytes: u32 = u32::try_from(data.len()).unwrap_or(u32::MAX);
                 context.answered(self.spec.group, true, bytes, since);
             }
-            // The wait for the throttle is not the volume's latency.
+            // A background read waits for the throttle, so it does not count towards the volume's latency.
             BlockOp::Read { length, .. } if !operation.is_background => {
                 context.answered(self.spec.group, false, *length, since);
             }
@@ -181,12 +181,12 @@ impl Gateway {
         });
     }
 
-    /// Fails every write that is under way, sent or not.
+    /// Fails all pending writes, whether they were sent or not.
     pub(super) fn fail_writes(&mut self, context: &mut DiskContext, error: &BlockError) {
         self.fail_writes_of(context, error, |_| true);
     }
 
-    /// Fails those writes of which this is true.
+    /// Fails the pending writes for which `is_doomed` is true.
     pub(super) fn fail_writes_of(
         &mut self,
         context: &mut DiskContext,
@@ -211,8 +211,8 @@ impl Gateway {
                 self.requests.remove(sent.request);
             }
         }
-        // Those that still wait for a range are granted it by `finish` of the one before, or fail here first: latest
-        // first, so that none is started only to fail.
+        // Releasing a range lock starts the writes that wait for it. Fail the latest first, so that none is started
+        // only to fail.
         for number in doomed.into_iter().rev() {
             if let Some(mut operation) = self.operations.remove(number) {
                 operation.error = Some(error.clone());

@@ -1,4 +1,5 @@
-//! What a gateway makes of a connection's [`Admission`](crate::event::Admission): its history, and its machine.
+//! Checks on a client's connection ([`Admission`](crate::event::Admission)): whether it is stale, and whether its
+//! machine may write.
 //!
 //! # History
 //! Each request tells the leader when its connection was opened, and the leader refuses it if the volume was deleted or rewritten since
@@ -25,7 +26,7 @@ use crate::disk::DiskContext;
 use crate::event::{DeviceId, Machine, Since};
 
 impl Device {
-    /// What its requests tell the leader.
+    /// When the device's connection was opened, as its requests tell the leader.
     pub(super) const fn opened(&self) -> Option<Opened> {
         match self.admission.since {
             Since::Opened(opened) => Some(opened),
@@ -33,14 +34,14 @@ impl Device {
         }
     }
 
-    /// Whether its requests have to wait, or to fail.
+    /// Whether the device's requests must wait for the volume's epoch, or fail because its connection is stale.
     pub(super) const fn lacks_history(&self) -> bool {
         self.is_superseded || matches!(self.admission.since, Since::Found(_))
     }
 }
 
 impl Gateway {
-    /// The leader has told the epoch in which a connection begins.
+    /// Binds a new connection to the epoch that the leader has reported, and resumes its requests.
     pub(super) fn bind(&mut self, context: &mut DiskContext, device: DeviceId, epoch: Epoch) {
         if let Some(device) = self.devices.get_mut(&device)
             && let Since::Found(revision) = device.admission.since
@@ -50,7 +51,7 @@ impl Gateway {
         self.resume_deferred(context);
     }
 
-    /// Takes a request of a device that [lacks a history](Device::lacks_history), or one that must not overtake such a request.
+    /// Fails a stale connection's request. Queues one that awaits the volume's epoch, or must follow one that does.
     #[cold]
     pub(super) fn defer_or_refuse(&mut self, context: &mut DiskContext, request: Held) {
         if self.devices.get(&request.device).is_some_and(|own| own.is_superseded) {
@@ -65,7 +66,7 @@ impl Gateway {
         self.operations.get(part.operation)?.opened
     }
 
-    /// The leader has refused a connection for its age. It would refuse those that are no younger, too.
+    /// The leader has refused a connection as stale. Marks it, and all that are at least as old, as superseded.
     #[cold]
     pub(super) fn supersede(&mut self, refused: Option<Opened>) {
         for device in self.devices.values_mut() {
@@ -78,7 +79,7 @@ impl Gateway {
         }
     }
 
-    /// The same for the attachment that was asked for on its behalf. None of its writes has been sent.
+    /// The leader has refused to attach for a stale connection. Supersedes it, and fails its unsent writes.
     pub(super) fn supersede_writers(&mut self, context: &mut DiskContext, refused: Option<Opened>) {
         self.supersede(refused);
         self.fail_writes_of(context, &BlockError::Superseded, |operation| {
@@ -86,7 +87,7 @@ impl Gateway {
         });
     }
 
-    /// Gives back an unnamed client's write if its machine may have the volume. Otherwise it waits, or fails.
+    /// Returns an anonymous client's write unless another machine is writing. Then it is queued, or fails.
     #[cold]
     pub(super) fn claim_for_machine(&mut self, context: &mut DiskContext, request: Held) -> Option<Held> {
         let own: Machine = self.devices.get(&request.device)?.admission.machine;
@@ -110,7 +111,7 @@ impl Gateway {
         None
     }
 
-    /// Another node has the volume, so no machine of this one's keeps the others out.
+    /// Another node holds the volume, so no machine that is connected here excludes the others any more.
     pub(super) fn withdraw_claims(&mut self, context: &DiskContext) {
         for device in self.devices.values_mut() {
             device.needs_claim = device.holder == context.config.node.into();

@@ -24,7 +24,7 @@ use crate::map::DiskBlock;
 use crate::map::locate::{Crcs, Located, PageAt, Run};
 use crate::time::Timestamp;
 
-/// Beyond this the bytes cost much more than the request does.
+/// The longest read on the fast path. Beyond this, moving the data costs far more than the normal path's overhead.
 const BYTES_MAX: u32 = 64 << 10;
 
 pub(super) struct DirectRead {
@@ -33,18 +33,18 @@ pub(super) struct DirectRead {
     offset: u64,
     length: u32,
     since: Timestamp,
-    /// Empty until the blocks are located, and if they are in several runs.
+    /// The expected checksums. Empty until the blocks are located, and if they are in several runs.
     crcs: Crcs,
 }
 
-/// One of several runs of a read.
+/// One contiguous run on the disk of a fragmented fast-path read.
 pub(super) struct RunRead {
     crcs: Crcs,
     verified: Option<Bytes>,
 }
 
 impl Device {
-    /// The normal path reads snapshots, and refuses a connection of an earlier history.
+    /// Whether the device may use the fast path. Only the normal path reads snapshots, and refuses stale connections.
     #[inline]
     fn may_read_directly(&self, group: &Group) -> bool {
         self.info.snapshot.is_none() && !group.attachment.supersedes(self.opened())
@@ -52,7 +52,7 @@ impl Device {
 }
 
 impl Gateway {
-    /// Begins a request the short way, if that is possible.
+    /// Starts a read on the fast path. Returns `None` if the request has to take the normal path.
     pub(super) fn read_directly(&mut self, context: &mut DiskContext, group: &Group, request: &Held) -> Option<()> {
         let Held {
             device,
@@ -101,7 +101,8 @@ impl Gateway {
         Some(())
     }
 
-    /// The page for a request has arrived. Returns whether it has located the blocks. If not, the read restarts on the normal path.
+    /// Continues a fast-path read whose block map page has been read. Returns whether that located the blocks. If not,
+    /// the read restarts on the normal path.
     pub(crate) fn continue_direct_read(
         &mut self,
         context: &mut DiskContext,
@@ -148,7 +149,7 @@ impl Gateway {
         self.scattered.insert(request, reads.collect());
     }
 
-    /// The disk has answered for one of several runs.
+    /// Handles the disk's data for one run of a fragmented fast-path read.
     #[inline(never)]
     pub(crate) fn end_direct_run(&mut self, context: &mut DiskContext, request: u64, run: usize, data: Option<Bytes>) {
         let Some(runs) = self.scattered.get_mut(request) else {
@@ -172,7 +173,7 @@ impl Gateway {
         }
     }
 
-    /// The disk has answered for the only run.
+    /// Handles the disk's data for a contiguous fast-path read.
     pub(crate) fn end_direct_read(&mut self, context: &mut DiskContext, request: u64, data: Option<Bytes>) {
         let Some(read) = self.direct.remove(request) else {
             return;
@@ -197,7 +198,7 @@ impl Gateway {
         });
     }
 
-    /// What the disk still brings for the request is ignored.
+    /// Moves a fast-path read to the normal path. Its pending disk reads are ignored when they complete.
     fn abandon_direct_read(&mut self, context: &mut DiskContext, request: u64) {
         self.scattered.remove(request);
         if let Some(read) = self.direct.remove(request) {
@@ -205,7 +206,7 @@ impl Gateway {
         }
     }
 
-    /// On the normal path, unless its device is closed.
+    /// Restarts a fast-path read on the normal path, unless its device is closed.
     #[cold]
     fn restart_read(&mut self, context: &mut DiskContext, read: &DirectRead) {
         let DirectRead {
@@ -222,7 +223,7 @@ impl Gateway {
         }
     }
 
-    /// Those that are older go the ordinary way.
+    /// Moves fast-path reads that are older than `age_max` to the normal path.
     pub(super) fn give_up_direct_reads(&mut self, context: &mut DiskContext, age_max: Duration) {
         while let Some(oldest) = self.direct.first()
             && self

@@ -1,4 +1,5 @@
-//! Asks the leader for an account of the volume, or to record a standing: for the control plane, or for a new connection.
+//! Inquiries to a volume's leader, for the control plane or a new connection: asks for the volume's epoch and size, or
+//! records a deletion or rewrite.
 //!
 //! Both may be repeated without harm. An inquiry is no part of an operation, so one that is late makes no write doubtful.
 
@@ -12,12 +13,12 @@ use crate::disk::DiskContext;
 use crate::event::{CommandError, CommandId, CommandReply, DeviceId, Inquiry};
 use crate::time::Timestamp;
 
-/// Who waits for the answer.
+/// The party that waits for the answer to an inquiry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Asker {
-    /// Until then.
+    /// A control command, with its deadline.
     Command(CommandId, Timestamp),
-    /// For as long as it is open.
+    /// A new connection, which waits for as long as it is open.
     Device(DeviceId),
 }
 
@@ -27,7 +28,7 @@ struct Pending {
     sent: Option<SentRequest>,
 }
 
-/// Those without an answer.
+/// A gateway's unanswered inquiries.
 #[derive(Default)]
 pub(super) struct Inquiries(Vec<Pending>);
 
@@ -52,7 +53,7 @@ impl Inquiries {
         });
     }
 
-    /// A new connection needs the volume's epoch.
+    /// Queues an inquiry for the volume's epoch, which a new connection needs.
     pub(super) fn ask_for(&mut self, device: DeviceId) {
         self.push(Asker::Device(device), Inquiry::Account(None));
     }
@@ -61,7 +62,7 @@ impl Inquiries {
         self.0.retain(|own| own.asker != Asker::Device(device));
     }
 
-    /// What was sent to this disk will not be answered.
+    /// Marks the inquiries in flight to `disk` as unsent, since it will not answer them.
     pub(super) fn recall(&mut self, disk: DiskId) {
         for own in &mut self.0 {
             own.sent.take_if(|sent| sent.disk == disk);
@@ -70,7 +71,7 @@ impl Inquiries {
 }
 
 impl Gateway {
-    /// The control plane asks.
+    /// Sends the control plane's inquiry to the volume's leader.
     pub(crate) fn inquire(&mut self, context: &mut DiskContext, id: CommandId, inquiry: Inquiry, timeout: Duration) {
         self.inquiries
             .push(Asker::Command(id, context.now.after(timeout)), inquiry);
@@ -93,7 +94,7 @@ impl Gateway {
         }
     }
 
-    /// A reply that is for nothing else, and may be for an inquiry.
+    /// Handles a reply that matches no other request, and so may answer an inquiry.
     #[cold]
     pub(super) fn inquiry_reply(&mut self, context: &mut DiskContext, request: u64, result: GatewayResult) {
         let answered =
@@ -115,7 +116,7 @@ impl Gateway {
         }
     }
 
-    /// Time passes: ends the commands whose time is up, and gives up on members that do not answer.
+    /// Fails the commands whose deadline has passed, and reroutes inquiries that a member has not answered in time.
     #[cold]
     pub(super) fn check_inquiries(&mut self, context: &mut DiskContext) {
         self.inquiries.0.retain(|own| match own.asker {

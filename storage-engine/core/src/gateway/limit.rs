@@ -21,12 +21,12 @@ use cairn_api::limits::VolumeLimits;
 use crate::event::DeviceId;
 use crate::time::Timestamp;
 
-/// One unit in a bucket's level.
+/// One token. Bucket levels are counted in billionths of a token, to avoid rounding.
 const UNIT: u128 = 1_000_000_000;
-/// What a bucket of requests holds at least: one, or a volume that was idle would have to wait for its first.
+/// An IOPS bucket holds at least one token, or an idle volume's first request would have to wait.
 const REQUESTS_HELD_MIN: u128 = UNIT;
 
-/// What a request takes.
+/// The tokens that a request takes from the IOPS bucket and the throughput bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Cost {
     requests: u64,
@@ -35,7 +35,7 @@ struct Cost {
 
 impl Cost {
     fn of(op: &BlockOp) -> Self {
-        // What has no payload costs a request, however long its range is.
+        // An operation without payload costs one request and no bytes, however long its range is.
         let bytes: u64 = op.payload_bytes();
         let requests = u64::from(!matches!(op, BlockOp::Flush));
         Self { requests, bytes }
@@ -44,7 +44,7 @@ impl Cost {
 
 #[derive(Debug)]
 struct Bucket {
-    /// Units a second.
+    /// The refill rate in tokens per second.
     rate: u64,
     level: u128,
     held_max: u128,
@@ -62,7 +62,7 @@ impl Bucket {
         }
     }
 
-    /// Fills it for the time that has passed, up to what it holds or what the next request takes.
+    /// Refills the bucket for the elapsed time, up to its burst size or to `wanted`, whichever is larger.
     fn fill(&mut self, now: Timestamp, wanted: u128) {
         let nanos = now.since(self.filled_at).as_nanos();
         let gained = u128::from(self.rate) * nanos;
@@ -70,7 +70,7 @@ impl Bucket {
         self.filled_at = self.filled_at.max(now);
     }
 
-    /// Nanoseconds until it holds so much, rounded up; 0 if it does.
+    /// The nanoseconds until the bucket's level reaches `wanted`, rounded up; 0 if it has.
     #[allow(
         clippy::cast_possible_truncation,
         reason = "a request of 32 MiB at the least rate takes 32 s"
@@ -79,14 +79,14 @@ impl Bucket {
         wanted.saturating_sub(self.level).div_ceil(u128::from(self.rate)) as u64
     }
 
-    /// Another bucket takes over what this one holds, as far as it may hold it.
+    /// Carries this bucket's level over to its replacement, up to the new burst size.
     fn succeed(&self, mut new: Self) -> Self {
         new.level = self.level.min(new.held_max);
         new
     }
 }
 
-/// A request that waits.
+/// A client's request that has not been started yet.
 #[derive(Debug)]
 pub(super) struct Held {
     pub(super) device: DeviceId,
@@ -95,19 +95,19 @@ pub(super) struct Held {
     pub(super) since: Timestamp,
 }
 
-/// A volume's limits, and the requests that wait for them.
+/// A volume's QoS limits, and the requests that wait for them.
 #[derive(Debug, Default)]
 pub(super) struct Limiter {
     limits: VolumeLimits,
     requests: Option<Bucket>,
     bytes: Option<Bucket>,
     held: VecDeque<Held>,
-    /// When the first of them can go.
+    /// When the first waiting request can start.
     due: Option<Timestamp>,
 }
 
 impl Limiter {
-    /// Other limits rule from now on, for those that wait as well.
+    /// Changes the limits, also for the requests that are waiting.
     pub(super) fn set(&mut self, now: Timestamp, limits: VolumeLimits) {
         if limits == self.limits {
             return;
@@ -131,7 +131,7 @@ impl Limiter {
         self.requests.is_some() || self.bytes.is_some()
     }
 
-    /// Takes what a request costs, if it may go now; else says when it may.
+    /// Takes a request's tokens if the buckets have enough. Otherwise returns when they will.
     fn take(&mut self, now: Timestamp, op: &BlockOp) -> Result<(), Timestamp> {
         let cost = Cost::of(op);
         let mut wait_nanos = 0;
@@ -156,7 +156,7 @@ impl Limiter {
         Ok(())
     }
 
-    /// A request has come: gives it back if it may go now, else keeps it.
+    /// Returns a new request if it may start now, and queues it otherwise.
     pub(super) fn admit(&mut self, held: Held) -> Option<Held> {
         if matches!(held.op, BlockOp::Flush) {
             return Some(held);
@@ -171,7 +171,7 @@ impl Limiter {
         None
     }
 
-    /// The next request that may go now, if there is one.
+    /// Takes the first queued request, if it may start now.
     pub(super) fn release(&mut self, now: Timestamp) -> Option<Held> {
         let Some(next) = self.held.pop_front() else {
             self.due = None;
@@ -187,17 +187,17 @@ impl Limiter {
         }
     }
 
-    /// A device is gone: what it has waiting was never begun, and nobody is owed a reply.
+    /// Drops the queued requests of a closed device. They were never started, and need no reply.
     pub(super) fn forget(&mut self, device: DeviceId) {
         self.held.retain(|held| held.device != device);
     }
 
-    /// Requests that wait.
+    /// The number of queued requests.
     pub(super) fn waiting(&self) -> usize {
         self.held.len()
     }
 
-    /// When the first of them can go.
+    /// When the first queued request can start.
     pub(super) fn due(&self) -> Option<Timestamp> {
         self.due.filter(|_| !self.held.is_empty())
     }

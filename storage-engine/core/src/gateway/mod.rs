@@ -74,68 +74,68 @@ use limit::{Held, Limiter};
 use plan::{EdgeBlock, RequestPiece};
 use ranges::{Range, RangeLocks};
 
-/// The number of a request that wants no reply, and of a reply that answers none.
+/// The request number of a message that needs no reply, and of an unsolicited reply.
 const NO_REPLY: u64 = 0;
 
-/// A frontend's view of the volume.
+/// A frontend connection's open handle on the volume.
 struct Device {
     info: DeviceInfo,
-    /// Who uses it, as the holder of the volume: this node for all that did not name themselves.
+    /// The attachment holder that the device writes as. For all anonymous clients that is this node.
     holder: Holder,
     /// Its client, if that shares the volume with others ([`takeover`]).
     sharer: Option<ClientId>,
-    /// The epoch that fenced it, if it was: it may not write any more.
+    /// The epoch that has fenced the device, if any. A fenced device can never write again.
     fenced: Option<Epoch>,
-    /// It may write although the volume was taken away from here before.
+    /// Whether the device belongs to the one anonymous client that may write after a forced detach from this node.
     is_seated: bool,
     admission: Admission,
-    /// It is older than the volume's present content: it may do nothing any more ([`connection`]).
+    /// Whether the connection predates a deletion or rewrite of the volume, so that all its requests fail.
     is_superseded: bool,
-    /// Its client has no name, and its machine was not let write yet.
+    /// Whether the client is anonymous, and its machine has not been admitted as the writer yet.
     needs_claim: bool,
 }
 
 impl Device {
-    /// Whether it has the volume as it is, and was not fenced.
+    /// Whether the device is a current connection to the live volume, and is not fenced.
     const fn may_write(&self) -> bool {
         self.fenced.is_none() && self.has_volume()
     }
 
-    /// Whether it has the volume as it is: neither a snapshot, nor an earlier history.
+    /// Whether the device is open on the live volume, not on a snapshot, and its connection is not stale.
     const fn has_volume(&self) -> bool {
         self.info.snapshot.is_none() && !self.is_superseded
     }
 }
 
-/// Who waits for an operation.
+/// The party that waits for an operation's result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Client {
     Device(DeviceId, Tag),
     Command(CommandId),
 }
 
-/// An operation under way.
+/// A client's request or an attachment command that is in progress.
 struct Operation {
     client: Client,
     op: BlockOp,
-    /// For a command: to whom the volume is to pass.
+    /// For a control command: the requested change of the attachment.
     change: Option<AttachmentChange>,
-    /// For a command: the epoch under which it has.
+    /// For a control command: the attachment's new epoch, once the change is granted.
     granted: Option<Epoch>,
-    /// What is read: a snapshot, or the volume as it is.
+    /// The snapshot to read; `None` for the live volume.
     snapshot: Option<SnapshotId>,
-    /// When its connection was opened, if the leader checks that.
+    /// When the client's connection was opened, if the leader checks that.
     opened: Option<Opened>,
-    /// It is a read that gives way to clients.
+    /// Whether this is a background read, which yields to clients.
     is_background: bool,
     since: Timestamp,
-    /// When the volume's limits let it start.
+    /// When the volume's QoS limits let the operation start.
     started: Timestamp,
-    /// Whether `parts` are the reads of the partial blocks that come before a write.
+    /// Whether the parts in flight are the reads of an unaligned write's read-modify-write.
     reads_edges: bool,
-    /// Parts without a reply.
+    /// The number of parts that have no reply yet.
     missing: usize,
-    /// Answers by position.
+    /// The data read so far, by the position of its part in the operation.
     pieces: Ring<Vec<BlockPiece>>,
     extents: Vec<StatusExtent>,
     edges: Vec<u64>,
@@ -144,42 +144,42 @@ struct Operation {
     miscompare: Option<usize>,
 }
 
-/// A request that was sent: where, and when.
+/// A request in flight to a replica.
 #[derive(Clone, Copy, Debug)]
 struct SentRequest {
     request: u64,
     to: ReplicaId,
     disk: DiskId,
     at: Timestamp,
-    /// The epoch it was sent under, for a write.
+    /// The attachment's epoch when the request was sent. It matters only for writes.
     epoch: Epoch,
 }
 
-/// A message to the leader, until its reply.
+/// The part of an operation that fits into one message to the leader. It is kept until its reply arrives.
 struct Part {
     operation: u64,
     position: usize,
     piece: PartKind,
-    /// The read of a partial block, which only holds while nobody else writes.
+    /// Whether this is the read of a read-modify-write, which is valid only while nobody else can write.
     is_edge: bool,
     sent: Option<SentRequest>,
-    /// Since when it is asked to come again, and when it does.
+    /// If the leader has told the part to retry: when it first did, and when the next attempt is due.
     put_off: Option<(Timestamp, Timestamp)>,
 }
 
 #[derive(Clone, Debug)]
 enum PartKind {
     Blocks(RequestPiece),
-    /// The control plane hands the volume over.
+    /// The control plane's change of the attachment.
     Hand(AttachmentChange),
 }
 
-/// See the module.
+/// Serves one volume to this core's frontends, by forwarding their requests to the volume's leader.
 pub(crate) struct Gateway {
     pub(crate) spec: GroupSpec,
     /// The largest size that the volume is known to have, or to be about to have.
     size_bytes: u64,
-    /// Who votes, as far as is known here, and by which change.
+    /// The volume's voters as last known here, as of the membership change `revision`.
     voters: Vec<Member>,
     revision: LogIndex,
     local: Option<ReplicaId>,
@@ -188,12 +188,12 @@ pub(crate) struct Gateway {
     operation_last: u64,
     parts: Ring<Part>,
     part_last: u64,
-    /// Parts that are to be sent.
+    /// The numbers of the parts that wait to be sent.
     unsent: Ring<()>,
     requests: window::Requests,
-    /// By numbers of requests.
+    /// Fast-path reads in flight, by request number.
     direct: Ring<direct::DirectRead>,
-    /// The runs of those direct reads that have several.
+    /// The runs of the fast-path reads that are fragmented on the disk.
     scattered: Ring<Vec<direct::RunRead>>,
     request_last: u64,
     locks: RangeLocks,
@@ -204,9 +204,9 @@ pub(crate) struct Gateway {
     attachment: Attachment,
     takeover: takeover::Takeover,
     inquiries: inquiry::Inquiries,
-    /// Requests that wait for their connection's history, or for another machine to leave ([`connection`]). They have no locks.
+    /// Requests that wait for the volume's epoch, or for another machine to leave ([`connection`]), without locks.
     deferred: Vec<Held>,
-    /// The volume was taken away from here by force: unnamed clients are told apart from then on ([`attachment`]).
+    /// Whether this gateway was once fenced. From then on it admits one anonymous writer at a time ([`attachment`]).
     is_guarded: bool,
     seal: Seal,
 }
@@ -228,7 +228,7 @@ impl Gateway {
             direct: Ring::new(),
             scattered: Ring::new(),
             requests: window::Requests::default(),
-            // A gateway made anew must not take the replies to its predecessor's requests for its own.
+            // Numbering from the clock keeps a new gateway from mistaking replies to its predecessor for its own.
             request_last: context.now.as_nanos(),
             locks: RangeLocks::default(),
             limiter: Limiter::default(),
@@ -244,7 +244,7 @@ impl Gateway {
         }
     }
 
-    /// The volume is that large by now, or is about to be.
+    /// Raises the known size of the volume, which may include an expansion in progress.
     fn update_size(&mut self, size_bytes: u64) {
         self.size_bytes = self.size_bytes.max(size_bytes);
     }
@@ -261,7 +261,7 @@ impl Gateway {
         if info.snapshot.is_none() {
             self.update_size(info.size_bytes);
         }
-        // One that the control plane made, to take the attachment away, has had no key.
+        // A gateway that was created for a control command, such as a detach, has no key yet.
         if self.seal.is_plain() {
             self.seal = Seal::new(cipher, context);
         }
@@ -289,8 +289,8 @@ impl Gateway {
         }
     }
 
-    /// The frontend is gone. What it has under way goes on, so that its locks are released in order, but for writes that were never
-    /// sent for want of an attachment: nobody may hold the volume for somebody who is gone.
+    /// Closes a frontend's device. Its operations continue, so that their locks are released in order. Only writes that
+    /// still wait for a first attachment fail: the volume must not be attached for a client that is gone.
     pub(crate) fn close(&mut self, context: &mut DiskContext, device: DeviceId) {
         self.devices.remove(&device);
         self.limiter.forget(device);
@@ -306,7 +306,7 @@ impl Gateway {
         self.detach_if_unused(context);
     }
 
-    /// It changes with every request.
+    /// The number of the last request sent. A change shows that the volume is in use.
     pub(crate) const fn request_last(&self) -> u64 {
         self.request_last
     }
@@ -319,17 +319,17 @@ impl Gateway {
             && self.inquiries.is_empty()
     }
 
-    /// Whether a frontend has the volume as it is: who reads a snapshot holds nothing, and keeps nobody from writing.
+    /// Whether a frontend has the live volume open. A reader of a snapshot needs no attachment, and blocks no writer.
     fn serves_volume(&self) -> bool {
         self.devices.values().any(Device::has_volume)
     }
 
-    /// Operations that have not ended.
+    /// The number of requests that are queued or in progress.
     pub(crate) fn operations(&self) -> usize {
         self.operations.len() + self.direct.len() + self.limiter.waiting() + self.deferred.len()
     }
 
-    /// For how long the oldest request of a client has been under way.
+    /// How long the oldest pending client request has been waiting.
     pub(crate) fn longest_wait(&self, now: Timestamp) -> Duration {
         let mut operations = self.operations.values();
         let oldest =
@@ -342,7 +342,7 @@ impl Gateway {
         started.min().map_or(Duration::ZERO, |started| now.since(started))
     }
 
-    /// What the catalogue says of the volume.
+    /// Applies the volume's size, QoS limits and writer from the catalogue.
     pub(crate) fn update(&mut self, context: &mut DiskContext, size_bytes: u64, limits: VolumeLimits, writer: Writer) {
         self.update_size(size_bytes);
         self.limiter.set(context.now, limits);
@@ -350,12 +350,12 @@ impl Gateway {
         self.release(context);
     }
 
-    /// When a request that waits for the volume's limits can go.
+    /// When the first request that waits for the volume's QoS limits can start.
     pub(crate) fn release_at(&self) -> Option<Timestamp> {
         self.limiter.due()
     }
 
-    /// Whether it may need time to pass before the next ordinary tick.
+    /// Whether the gateway may need a timer before the next regular tick.
     pub(crate) fn is_waiting(&self) -> bool {
         self.limiter.waiting() > 0
             || !self.unsent.is_empty()
@@ -363,7 +363,7 @@ impl Gateway {
             || self.inquiries.has_unsent()
     }
 
-    /// Lets those go that may.
+    /// Starts the queued requests that the QoS limits allow by now.
     fn release(&mut self, context: &mut DiskContext) {
         while let Some(held) = self.limiter.release(context.now) {
             #[allow(clippy::cast_possible_truncation, reason = "584 years of nanoseconds fit in 64 bits")]
@@ -376,7 +376,7 @@ impl Gateway {
         }
     }
 
-    /// A frontend's request. `local` is the volume's replica on this disk.
+    /// Takes a frontend's request. `local` is the volume's replica on this disk, if there is one.
     pub(crate) fn submit(
         &mut self,
         context: &mut DiskContext,
@@ -397,7 +397,7 @@ impl Gateway {
         let Some(request) = self.validate(context, request) else {
             return;
         };
-        // A volume's limits are for its users: neither a backup nor a round of a copy waits for them.
+        // QoS limits apply to users only, not to backups or asynchronous replication.
         let is_own = |device: &Device| device.info.background || device.holder.is_fence();
         if self.limiter.is_limited() && self.devices.get(&device).is_some_and(is_own) {
             return self.lock(context, request);
@@ -414,8 +414,8 @@ impl Gateway {
         }
     }
 
-    /// Replies to what can be told at once, and gives back what is to be done. Asked again of what has waited, for its device
-    /// may have been fenced meanwhile.
+    /// Answers an invalid or trivial request at once, defers one that must wait, and returns any other. It runs again
+    /// after a request has waited, because its device may have been fenced meanwhile.
     fn validate(&mut self, context: &mut DiskContext, request: Held) -> Option<Held> {
         let Held { device, tag, op, .. } = &request;
         let (device, tag) = (*device, *tag);
@@ -458,7 +458,7 @@ impl Gateway {
         Some(request)
     }
 
-    /// Begins what may go.
+    /// Turns a request into an operation, and starts it as soon as it has the lock on its range.
     fn lock(&mut self, context: &mut DiskContext, request: Held) {
         let client = Client::Device(request.device, request.tag);
         let device = self.devices.get(&request.device);
@@ -478,7 +478,7 @@ impl Gateway {
         self.pump(context);
     }
 
-    /// The control plane hands the volume over.
+    /// Sends the control plane's change of the attachment to the leader.
     pub(crate) fn hand(&mut self, context: &mut DiskContext, id: CommandId, change: AttachmentChange) {
         let operation = self.register(context, context.now, Client::Command(id), BlockOp::Flush, Some(change));
         self.read_edges(context, operation);
@@ -564,7 +564,7 @@ impl Gateway {
         self.add_parts(number, reads);
     }
 
-    /// Starts the body of an operation; the partial blocks of a write have been read.
+    /// Splits an operation into parts and queues them. The partial blocks of an unaligned write have been read by now.
     fn split(&mut self, context: &mut DiskContext, number: u64) {
         let Some(operation) = self.operations.get_mut(number) else {
             return;
@@ -623,7 +623,7 @@ impl Gateway {
         }
     }
 
-    /// A leader's reply.
+    /// Dispatches a replica's reply to whatever waits for it.
     pub(crate) fn on_reply(&mut self, context: &mut DiskContext, reply: GatewayReply) {
         if let GatewayResult::Members { revision, voters } = &reply.result {
             self.update_members(context, *revision, voters);
@@ -644,7 +644,7 @@ impl Gateway {
         self.detach_if_unused(context);
     }
 
-    /// Time has passed.
+    /// Runs the gateway's timers: QoS, probes, timeouts and keep-alives.
     pub(crate) fn tick(&mut self, context: &mut DiskContext) {
         self.release(context);
         self.probe_leader(context);
@@ -663,7 +663,7 @@ impl Gateway {
 }
 
 impl Operation {
-    /// Turns a compare-and-write into a write if its blocks hold what it expects. They were read under its lock and its attachment.
+    /// Turns a compare-and-write into a write if the blocks match. They were read under its range lock and attachment.
     fn compare(&mut self, blocks: &[EdgeBlock]) {
         let BlockOp::CompareAndWrite { offset, data } = &self.op else {
             return;
@@ -680,7 +680,7 @@ impl Operation {
         }
     }
 
-    /// The partial blocks that were read before the body.
+    /// Takes the old content of the blocks that an unaligned write covers in part, decrypted.
     fn take_edges(&mut self, seal: &Seal) -> Result<Vec<EdgeBlock>, BlockError> {
         let pieces = std::mem::take(&mut self.pieces);
         let edges = std::mem::take(&mut self.edges);
@@ -695,7 +695,7 @@ impl Operation {
     }
 }
 
-/// The voter on this core's own disk, if there is one that has the data.
+/// The voter on this core's own disk, unless there is none or it is a witness.
 fn local_voter(voters: &[Member], context: &DiskContext) -> Option<ReplicaId> {
     let local = voters
         .iter()
@@ -703,7 +703,7 @@ fn local_voter(voters: &[Member], context: &DiskContext) -> Option<ReplicaId> {
     local.map(|member| member.replica)
 }
 
-/// The parts of an operation's body.
+/// The messages to the leader that carry out an operation, after any read-modify-write reads.
 fn body(
     op: &BlockOp,
     edges: &[EdgeBlock],
@@ -747,10 +747,10 @@ fn body(
     }
 }
 
-/// The answer to what needs no leader.
+/// The reply to a request that needs no leader: a flush, or one that covers no blocks.
 fn trivial_reply(op: &BlockOp) -> Option<BlockReply> {
     match op {
-        // A reply to a write means durable on a majority's media: there is nothing left to flush.
+        // A write is acknowledged only once it is durable on a quorum, so there is nothing to flush.
         BlockOp::Flush => Some(BlockReply::Done),
         BlockOp::Read { length: 0, .. } => Some(BlockReply::Read(Vec::new())),
         BlockOp::Write { data, .. } if data.is_empty() => Some(BlockReply::Done),

@@ -1,4 +1,4 @@
-//! Turning a request in bytes into pieces in blocks.
+//! Splits a byte range into block-aligned messages to the leader, and trims the replies back to that range.
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::block::{BlockError, BlockOp, REQUEST_BYTES_MAX, RESERVATIONS_BYTES_MAX, ReadPiece, StatusExtent};
@@ -11,15 +11,16 @@ use cairn_format::peer::BlockPiece;
 use super::ranges::Range;
 use crate::mutation::{Seeded, mutated};
 
-/// The blocks of one entry of a trim: 256 MiB, which take about 15 million instructions to free if they were written one by one.
+/// The blocks that one log entry of a trim covers: 256 MiB. Freeing them takes about 15 million instructions if they
+/// were written one by one.
 const TRIM_BLOCKS: u64 = 1 << 16;
-/// A trim of more than 256 GiB has longer entries instead of more. The kernel's are at most 4 GiB.
+/// The most log entries for one trim. Above 256 GiB the entries get longer. The kernel's trims are at most 4 GiB.
 const TRIM_PIECES_MAX: u64 = 1024;
 
-/// A block that a request covers in part, as it was before.
+/// The old content of a block that an unaligned request covers in part.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct EdgeBlock {
-    /// The volume's block.
+    /// The block's address in the volume.
     pub(crate) block: u64,
     pub(crate) data: Bytes,
 }
@@ -48,18 +49,19 @@ pub(crate) enum RequestPiece {
         extents_max: u32,
         snapshot: Option<SnapshotId>,
     },
-    /// Replaces the table, or reads it. A read needs the attachment too, so that no former holder can change the table after it.
+    /// Replaces the table of persistent reservations, or reads it with `None`. A read needs the attachment too, so that
+    /// no former holder can change the table after it.
     Reservations(Option<Vec<u8>>),
 }
 
 impl RequestPiece {
-    /// Whether it changes the volume, and so needs the attachment.
+    /// Whether the piece changes the volume, and so needs the attachment.
     pub(crate) fn is_write(&self) -> bool {
         matches!(self, Self::Write { .. } | Self::Zero { .. } | Self::Reservations(_))
     }
 }
 
-/// Refuses what no volume of this size can do.
+/// Rejects a request that is malformed, too long or out of range, or that writes to a read-only device.
 pub(crate) fn check(op: &BlockOp, size_bytes: u64, is_read_only: bool) -> Result<(), BlockError> {
     let (offset, length, is_write) = match op {
         BlockOp::Read { offset, length } => (*offset, u64::from(*length), false),
@@ -112,14 +114,13 @@ pub(crate) fn inside(offset: u64, length: u64) -> Range {
     }
 }
 
-/// Reads of at most an entry's blocks that cover a range.
+/// Splits a range into reads, each of at most the blocks of one log entry.
 pub(crate) fn reads(range: Range, snapshot: Option<SnapshotId>) -> Vec<RequestPiece> {
     let read = |(lba, blocks)| RequestPiece::Read { lba, blocks, snapshot };
     chunks(range, Seeded::default()).map(read).collect()
 }
 
-/// Writes of at most an entry's blocks, from a payload of whole blocks; slices it, copies nothing. `seal` makes what is stored
-/// of each slice.
+/// Splits a payload of whole blocks, without copying, into writes of one log entry each. `seal` encrypts each slice.
 pub(crate) fn writes(
     first: u64,
     payload: &Bytes,
@@ -140,8 +141,8 @@ pub(crate) fn writes(
         .collect()
 }
 
-/// The zeroing of whole blocks. An entry is applied in one turn, with all its leaves in memory, so a long trim is split. Allocated zeros
-/// are not, because the ledger admits them one entry at a time.
+/// The pieces that zero or trim whole blocks. An entry is applied at once, with all its map leaves in memory, so a long
+/// trim is split. Allocated zeros are not, because space accounting admits them one entry at a time.
 pub(crate) fn zeros(range: Range, allocate: bool) -> Vec<RequestPiece> {
     let all: u64 = range.end - range.first;
     let each: u64 = if allocate {
@@ -159,7 +160,7 @@ pub(crate) fn zeros(range: Range, allocate: bool) -> Vec<RequestPiece> {
         .collect()
 }
 
-/// Writes of the partial blocks of a zeroed range: what they held, with the range's bytes zeroed.
+/// The writes for the unaligned ends of a zeroed range: their old content, with the bytes in the range zeroed.
 #[allow(clippy::cast_possible_truncation, reason = "offsets within a block")]
 pub(crate) fn zeroed_edges(
     offset: u64,
@@ -178,7 +179,7 @@ pub(crate) fn zeroed_edges(
     edges.iter().flat_map(zeroed).collect()
 }
 
-/// The status request for a byte range, cut to what one request may ask.
+/// The block status request for a byte range, shortened to the limit of one request.
 pub(crate) fn status(offset: u64, length: u64, extents_max: u32, snapshot: Option<SnapshotId>) -> Vec<RequestPiece> {
     let range = touched(offset, length);
     let blocks = (range.end - range.first).min(crate::group::STATUS_BLOCKS_MAX);
@@ -206,8 +207,8 @@ pub(crate) fn trim_extents(extents: Vec<StatusExtent>, offset: u64, length: u64)
     out
 }
 
-/// What fits one entry is one. More is cut at multiples of 1 MiB of the volume: a crash may keep one entry and lose the next, and must not
-/// halve an aligned page of a database.
+/// Splits a range that exceeds one log entry at 1 MiB boundaries of the volume. A crash may keep one entry and lose the
+/// next, and must not tear an aligned database page.
 fn chunks(range: Range, seeded: Seeded) -> impl Iterator<Item = (Lba, u32)> {
     let step = u64::from(ENTRY_BLOCKS_MAX);
     let is_cut: bool = range.end - range.first > step && !mutated!(seeded, CutByRequest);
@@ -221,7 +222,7 @@ fn chunks(range: Range, seeded: Seeded) -> impl Iterator<Item = (Lba, u32)> {
         })
 }
 
-/// The edges of a byte range that share a block with bytes outside of it: blocks to be read before they are written.
+/// The blocks that a byte range covers only in part, and which therefore need a read-modify-write.
 pub(crate) fn partial_blocks(offset: u64, length: u64) -> Vec<u64> {
     let end = offset + length;
     let mut blocks = Vec::new();
@@ -234,8 +235,7 @@ pub(crate) fn partial_blocks(offset: u64, length: u64) -> Vec<u64> {
     blocks
 }
 
-/// The blocks that `data` at `offset` touches, made whole by what the edges held. The one place where a payload is copied: it does
-/// not fit the blocks it is written to.
+/// Pads an unaligned write to whole blocks with the old content of its `edges`. Only here is a payload copied.
 #[allow(clippy::cast_possible_truncation, reason = "requests have at most 32 MiB")]
 pub(crate) fn merge(offset: u64, data: &Bytes, edges: &[EdgeBlock]) -> Bytes {
     let range = touched(offset, data.len() as u64);
@@ -250,7 +250,7 @@ pub(crate) fn merge(offset: u64, data: &Bytes, edges: &[EdgeBlock]) -> Bytes {
     merged.freeze()
 }
 
-/// Cuts the answer of whole blocks to the bytes that were asked for.
+/// Trims a reply of whole blocks to the byte range that the client asked for.
 pub(crate) fn trim_read(pieces: Vec<BlockPiece>, offset: u64, length: u64) -> Vec<ReadPiece> {
     let mut skip = offset % BLOCK_BYTES;
     let mut left = length;

@@ -25,14 +25,14 @@ use crate::disk::links::congestion::DELAY_MAX;
 use crate::group::PROBE;
 use crate::time::Timestamp;
 
-/// A request that has waited for so long is followed by probes, at this interval.
+/// Once a request has waited this long, the leader is probed, at this interval.
 const PROBE_AFTER: Duration = Duration::from_millis(500);
-/// Followers stop naming a dead leader within this time, and a link that has merely broken is back.
+/// Within this time, followers stop naming a dead leader, and a link that has merely broken is reconnected.
 const UNREACHED_AFTER: Duration = Duration::from_millis(1500);
-/// How often the time for a request doubles.
+/// How often the request timeout may double.
 pub(super) const DOUBLINGS_MAX: u32 = 4;
 
-/// See the module.
+/// The state of a gateway's failure detector for the volume's leader.
 #[derive(Debug, Default)]
 pub(super) struct Probe {
     sent: Option<SentRequest>,
@@ -44,7 +44,7 @@ pub(super) struct Probe {
     /// Since when followers have named a leader that this gateway does not reach.
     unreached_since: Option<Timestamp>,
     doublings: u32,
-    /// The disk that requests were last known to wait for because of a congested link, and when.
+    /// The disk whose congested link last delayed requests, and when.
     congested: Option<(DiskId, Timestamp)>,
 }
 
@@ -65,7 +65,8 @@ impl Probe {
         }
     }
 
-    /// For how long a disk has owed an answer, counted from the end of any congestion. Congestion is no excuse if the reply may be lost.
+    /// How long `disk` has owed a reply, counted from the end of any congestion. Congestion does not extend the wait if
+    /// the link has reconnected, since the reply may be lost.
     pub(super) fn waited(&self, context: &DiskContext, disk: DiskId, since: Timestamp) -> Duration {
         let end: Timestamp = match self.congested {
             _ if context.links.has_reconnected(disk, since) => since,
@@ -93,14 +94,14 @@ impl Gateway {
                 .is_some_and(|sent| !context.is_overdue(sent.disk, self.probe.answered, within))
     }
 
-    /// A request to the leader has timed out.
+    /// A request to the leader has timed out. Doubles the timeout if the leader is alive, and thus only slow.
     pub(super) fn note_timeout(&mut self, context: &DiskContext) {
         if self.hears_leader(context, PROBE_AFTER * 2) {
             self.probe.doublings = (self.probe.doublings + 1).min(DOUBLINGS_MAX);
         }
     }
 
-    /// A local leader is not probed, and loses no request, so any link counts for it.
+    /// Notes that congestion delays the leader. A local leader is not probed and loses no request, so any link counts.
     #[cold]
     fn note_congestion(&mut self, context: &DiskContext) {
         if let Some(leader) = self.voters.iter().find(|voter| self.is_leader(voter.replica))
@@ -110,13 +111,13 @@ impl Gateway {
         }
     }
 
-    /// Time passes.
+    /// Times out the last probe, and sends a new one if a request is late or the leader has not been heard from.
     pub(super) fn probe_leader(&mut self, context: &mut DiskContext) {
         let (now, timing) = (context.now, context.config.timing);
         if context.is_any_congested() {
             self.note_congestion(context);
         }
-        // A leader that has answered something else meanwhile is not silent.
+        // A leader that has answered another request meanwhile is not unreachable.
         let answered: Option<Timestamp> = self
             .probe
             .sent
@@ -164,7 +165,7 @@ impl Gateway {
         }
     }
 
-    /// A follower has named a leader that this gateway does not reach.
+    /// A follower has named a leader that this gateway cannot reach. If that lasts, asks the follower to take over.
     pub(super) fn note_unreached(&mut self, context: &mut DiskContext, follower: ReplicaId, leader: ReplicaId) {
         let since: Timestamp = *self.probe.unreached_since.get_or_insert(context.now);
         if self.probe.is_silent(leader) || context.now.since(since) >= UNREACHED_AFTER {

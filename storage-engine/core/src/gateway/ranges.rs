@@ -1,4 +1,4 @@
-//! Locks on ranges of blocks: writes that overlap go one after the other, in the order they came.
+//! Locks on block ranges, which serialize overlapping writes in order of arrival.
 //!
 //! That makes a read-modify-write atomic against other writers, and it is what lets a gateway send a write again after a
 //! failover: no other write of the same blocks can have been acknowledged in between.
@@ -18,7 +18,7 @@ impl Range {
     }
 }
 
-/// Ranges that are locked or wait, by the number of their operation; numbers rise in order of arrival.
+/// The ranges that are locked or waited for, by operation number. Numbers rise in order of arrival.
 #[derive(Debug, Default)]
 pub(crate) struct RangeLocks {
     held: BTreeMap<u64, Range>,

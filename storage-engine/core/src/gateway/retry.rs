@@ -1,21 +1,21 @@
-//! Backoff for parts that the leader cannot take yet, and seniority among them.
+//! Backoff for requests that the leader has told to retry, with priority for the oldest writes.
 //!
-//! A part pauses longer the longer it has waited. By itself that would give each freed segment to the youngest write, and starve the
-//! oldest. So no deferred write is resent without the oldest one before it, and each that succeeds ends the pauses of the two oldest.
-//! That at most triples the retries. No write waits for another, because one that needs new capacity must not delay an overwrite or a
-//! trim, and the gateway cannot tell them apart.
+//! A part pauses longer the longer it has waited. That alone would give each freed segment to the youngest write, and
+//! starve the oldest. So no deferred write is resent without the oldest one before it, and each that succeeds ends the
+//! pauses of the two oldest. That at most triples the retries. No write waits for another, because one that needs new
+//! capacity must not delay an overwrite or a trim, and the gateway cannot tell them apart.
 
 use std::time::Duration;
 
 use super::{Gateway, Part};
 use crate::disk::DiskContext;
 
-/// The shortest pause.
+/// The shortest pause before a retry.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// A part pauses for this fraction, as a divisor, of the time since it was first deferred.
+/// The pause before a retry is the time since the first refusal, divided by this.
 const RETRY_PART: u32 = 8;
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
-/// More than one, so that a backlog drains at a rising rate.
+/// The paused writes that each successful retry resumes. More than one, so that a backlog drains at a rising rate.
 const RESUMED_PER_SUCCESS: usize = 2;
 
 impl Part {
@@ -29,7 +29,7 @@ impl Part {
 }
 
 impl Gateway {
-    /// The leader does not take a part now: it is sent again, while others go on.
+    /// Schedules the retry of a part that the leader cannot take yet. Other parts continue meanwhile.
     pub(super) fn put_off(&mut self, context: &DiskContext, part: u64) {
         if let Some(state) = self.parts.get_mut(part) {
             let since = state.put_off.map_or(context.now, |(since, _)| since);
@@ -38,7 +38,7 @@ impl Gateway {
         }
     }
 
-    /// The parts that are due are about to be sent, in order.
+    /// If any write is about to be retried, ends the pause of the oldest one, so that it goes first.
     pub(super) fn put_oldest_write_first(&mut self, context: &DiskContext) {
         let is_retry = |part: &Part| part.is_deferred_write() && part.is_due(context);
         if self

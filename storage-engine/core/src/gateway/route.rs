@@ -18,35 +18,35 @@ use crate::membership::generation_of;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// How long a member that is only guessed to lead may take to answer before the next one is asked; also how long the
-/// parts sent to a member may stay unanswered once another one is known to lead.
+/// How long a guessed leader may take to answer before the next member is tried. It also limits the wait for a member's
+/// replies once another is known to lead.
 const GUESS_TIMEOUT: Duration = Duration::from_millis(300);
 /// The pause between guesses when no member can be reached or knows a leader.
 const GUESS_PAUSE: Duration = Duration::from_millis(50);
 /// The time between attempts to move leadership to this node.
 const PREFER_PAUSE: Duration = Duration::from_secs(3);
 
-/// How often it is logged that another leader is looked for.
+/// The shortest interval between two log messages about a failover.
 const TELL_PAUSE: Duration = Duration::from_secs(10);
 
-/// Where the leader is thought to be.
+/// The gateway's knowledge of which member leads.
 #[derive(Debug, Default)]
 pub(super) struct Route {
     leader: Option<ReplicaId>,
     /// The member to guess next, while no leader is known.
     guess: usize,
-    /// Nothing is sent before.
+    /// The end of the current backoff. No request is sent earlier.
     not_before: Timestamp,
     preferred_at: Option<Timestamp>,
-    /// How often leadership was asked into this zone.
+    /// How often the gateway has asked for leadership to move into its zone.
     zone_requests: u32,
     kept_alive_at: Timestamp,
-    /// When it was last logged that another leader is looked for.
+    /// When a failover was last logged.
     told_at: Option<Timestamp>,
 }
 
 impl Gateway {
-    /// Sends whatever can be sent.
+    /// Sends all queued parts, background reads and inquiries that can be sent now.
     pub(crate) fn pump(&mut self, context: &mut DiskContext) {
         self.send_parts(context);
         if self.background.is_active() {
@@ -61,7 +61,7 @@ impl Gateway {
     }
 
     fn send_parts(&mut self, context: &mut DiskContext) {
-        // A client that was handed the volume keeps it from the moment on at which it is connected, whether or not it writes.
+        // A named client's attachment is renewed as soon as it connects, whether or not it writes.
         let is_to_be_kept = self.attachment.is_named() && self.attachment.epoch().is_none() && self.serves_volume();
         if (self.unsent.is_empty() && !is_to_be_kept) || context.now < self.route.not_before {
             return;
@@ -167,8 +167,8 @@ impl Gateway {
         None
     }
 
-    /// A member does not lead, or does not answer: the next one is guessed, unless it has been moved on from already. Several
-    /// replies of one member must not add up to a step that leads back to it.
+    /// Guesses the next member as the leader, if `asked` is still the current guess. Otherwise several refusals of one
+    /// member could advance the guess all the way back to it.
     fn move_on_from(&mut self, asked: ReplicaId) {
         let count = self.voters.len().max(1);
         let guessed = self.voters.get(self.route.guess % count);
@@ -177,7 +177,7 @@ impl Gateway {
         }
     }
 
-    /// Only a leader does what it is asked: a guess that was right is known to be.
+    /// Notes the sender of a successful reply as the leader, since only a leader carries requests out.
     pub(super) fn note_answer(&mut self, context: &DiskContext, sent: SentRequest, result: &GatewayResult) {
         let is_done = matches!(
             result,
@@ -194,15 +194,15 @@ impl Gateway {
         }
     }
 
-    /// A member has not answered its probe.
+    /// Stops routing to a member that has not answered in time.
     pub(super) fn give_up_on(&mut self, member: ReplicaId) {
         self.route.leader.take_if(|leader| *leader == member);
         self.move_on_from(member);
     }
 
-    /// The member that was asked said who leads, or that it does not.
+    /// Handles a member's `NotLeader` reply, with its hint about the leader.
     pub(super) fn note_hint(&mut self, context: &mut DiskContext, asked: ReplicaId, hint: Option<ReplicaId>) {
-        // Until a new leader is elected the others still name the dead one: asking again at once would only spin.
+        // Until a new leader is elected, the others still name the dead one, so retrying at once would only spin.
         let reachable = hint.filter(|leader| {
             let member = self.voters.iter().find(|member| member.replica == *leader);
             let is_linked = |member: &Member| member.disk == context.config.disk || context.links.is_up(member.disk);
@@ -220,7 +220,7 @@ impl Gateway {
         }
     }
 
-    /// The local replica has learnt who leads.
+    /// Routes to the leader that the local replica has just learnt of.
     pub(crate) fn leader_changed(&mut self, context: &mut DiskContext, leader: Option<ReplicaId>) {
         if leader.is_some() {
             self.route.leader = leader;
@@ -229,7 +229,7 @@ impl Gateway {
         }
     }
 
-    /// A link broke: what was sent over it is in doubt.
+    /// The link to `disk` broke, so the requests in flight on it have an unknown outcome and are resent.
     pub(crate) fn link_lost(&mut self, context: &mut DiskContext, disk: DiskId) {
         if self
             .parts
@@ -244,13 +244,13 @@ impl Gateway {
         self.pump(context);
     }
 
-    /// A link is up: a guess may get through now.
+    /// A link has come up: ends the backoff, since a leader may be reachable now.
     pub(crate) fn link_up(&mut self, context: &mut DiskContext) {
         self.route.not_before = context.now;
         self.pump(context);
     }
 
-    /// The volume's voters are others by now. What was sent to one that is none any more is answered, or times out.
+    /// Adopts a newer set of voters. Requests in flight to a former voter are left to be answered or to time out.
     pub(crate) fn update_members(&mut self, context: &mut DiskContext, revision: LogIndex, voters: &[Member]) {
         if revision <= self.revision || voters.is_empty() {
             return;
@@ -270,7 +270,7 @@ impl Gateway {
         context.now < self.route.not_before
     }
 
-    /// What was sent is in doubt: everything is sent again, writes under a new epoch.
+    /// Requeues all parts in flight, whose outcome is unknown. Writes are resent under a new epoch.
     pub(super) fn fail_over(&mut self, context: &DiskContext) {
         let mut has_doubtful_write = false;
         let mut asked = BTreeSet::new();
@@ -290,7 +290,7 @@ impl Gateway {
         for member in asked {
             self.move_on_from(member);
         }
-        // Without a majority it goes on like this many times a second.
+        // Without a quorum, failover repeats many times a second, so its log message is rate-limited.
         if self
             .route
             .told_at
@@ -306,7 +306,7 @@ impl Gateway {
         self.route.leader == Some(member)
     }
 
-    /// A member has answered as only a leader does.
+    /// Takes `member` for the leader if none is known, because it has answered as only a leader does.
     pub(super) fn note_leader(&mut self, member: ReplicaId) {
         self.route.leader.get_or_insert(member);
     }
@@ -315,7 +315,7 @@ impl Gateway {
         self.local.is_some() && self.route.leader == self.local
     }
 
-    /// Whether a request is given up. Its timeout runs from `since` at the earliest.
+    /// Whether a request has timed out. The timeout runs from `since` at the earliest.
     fn is_late(
         &self,
         context: &DiskContext,
@@ -331,7 +331,7 @@ impl Gateway {
         }
     }
 
-    /// Whether a request that belongs to no part is late. Another member is asked next, if so.
+    /// Whether an inquiry has timed out. If so, the next request goes to another member.
     pub(super) fn abandons(&mut self, context: &DiskContext, sent: SentRequest) -> bool {
         let timeout: Duration = self.probe.request_timeout(context);
         let is_late: bool = self.is_late(context, &sent, self.route.leader, sent.at, timeout);
@@ -445,14 +445,14 @@ impl Gateway {
         }
     }
 
-    /// Sends what wants no reply.
+    /// Sends a request that needs no reply to the presumed leader.
     fn tell(&mut self, context: &mut DiskContext, op: GatewayOp) {
         if let Some(member) = self.target(context) {
             self.tell_member(context, member.replica, op);
         }
     }
 
-    /// The same, to this member.
+    /// Sends a request that needs no reply to the member `to`.
     pub(super) fn tell_member(&self, context: &mut DiskContext, to: ReplicaId, op: GatewayOp) {
         let Some(&Member { disk, .. }) = self.voters.iter().find(|member| member.replica == to) else {
             return;
@@ -471,14 +471,14 @@ impl Gateway {
         }
     }
 
-    /// When the gateway wants to be ticked again at the latest, beyond the ordinary tick.
+    /// When the gateway next needs a timer, apart from the regular tick.
     pub(crate) fn next_deadline(&self, now: Timestamp) -> Option<Timestamp> {
         let due = |part: u64| self.parts.get(part)?.put_off.map(|(_, until)| until);
         let sends = self
             .unsent
             .iter()
             .map(|(part, ())| due(part).unwrap_or_default().max(self.route.not_before));
-        // A part that is due already waits for a window, and must not hide a later retry.
+        // Skip past deadlines: a part that is already due waits for the window, and must not hide a later retry.
         sends
             .chain(self.attachment.next_deadline())
             .chain(self.inquiries.has_unsent().then_some(self.route.not_before))

@@ -21,10 +21,10 @@ use crate::disk::DiskContext;
 use crate::event::{DeviceId, Report, Writer};
 use crate::time::Timestamp;
 
-/// The pause between two requests to the control plane.
+/// The interval at which the control plane is asked again for a takeover.
 const ASK_PAUSE: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// The current writer of a shared volume, and the writes of other clients that wait to take it over.
 #[derive(Default)]
 pub(super) struct Takeover {
     writer: Writer,
@@ -42,7 +42,7 @@ impl Takeover {
         self.held.first().map(|held| held.since)
     }
 
-    /// As whom a client holds the volume; nobody unless it is the writer.
+    /// The attachment holder that a client of a shared volume writes as; nobody unless it is the current writer.
     pub(super) fn holder_for(&self, client: ClientId) -> Holder {
         match self.writer.client == Some(client) {
             true => HolderKind::Shared(self.writer.term).into(),
@@ -58,7 +58,7 @@ impl Device {
 }
 
 impl Gateway {
-    /// Keeps a write until its client is the writer, or is refused.
+    /// Queues a write until its client becomes the shared volume's writer, or the takeover is refused.
     pub(super) fn hold(&mut self, context: &mut DiskContext, request: Held) {
         self.takeover.held.push(request);
         if self.takeover.held.len() == 1 {
@@ -102,7 +102,7 @@ impl Gateway {
         }
     }
 
-    /// Fails a client's held writes. Unless it is fenced they wait for a while first, because the other client may be detaching.
+    /// Fails a client's queued writes. Unless it is fenced, they wait first, because the writer may be detaching.
     pub(crate) fn refuse_takeover(&mut self, context: &mut DiskContext, client: ClientId, error: &BlockError) {
         let patience: Duration = match error {
             BlockError::Fenced { .. } => Duration::ZERO,

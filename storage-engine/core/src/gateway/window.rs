@@ -14,7 +14,7 @@ use crate::mutation::mutated;
 use crate::ring::Ring;
 use crate::time::Timestamp;
 
-/// The payload of requests, and that of their replies.
+/// The payload bytes of write requests, and of the replies to read requests.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Payload {
     write_bytes: usize,
@@ -41,7 +41,7 @@ pub(super) struct Requests {
     /// The part that each request number stands for.
     parts: Ring<(u64, Payload)>,
     total: Payload,
-    /// When the oldest was last answered. A request does not time out while those before it are being answered.
+    /// When the oldest request in flight was last answered. A request does not time out while earlier ones complete.
     pub(super) advanced_at: Timestamp,
 }
 
@@ -52,7 +52,7 @@ impl Requests {
         self.parts.insert(request, (part, payload));
     }
 
-    /// Returns the request's part.
+    /// Removes a request from the window, and returns the number of its part.
     pub(super) fn remove(&mut self, request: u64) -> Option<u64> {
         let (part, payload): (u64, Payload) = self.parts.remove(request)?;
         self.total.write_bytes -= payload.write_bytes;
@@ -60,7 +60,7 @@ impl Requests {
         Some(part)
     }
 
-    /// The same, when its reply has come.
+    /// Removes a request whose reply has arrived, and returns the number of its part.
     pub(super) fn answered(&mut self, request: u64, now: Timestamp) -> Option<u64> {
         if self.parts.first() == Some(request) {
             self.advanced_at = now;
@@ -70,7 +70,7 @@ impl Requests {
 }
 
 impl Gateway {
-    /// The disk of whose window it takes a share.
+    /// The disk whose flow-control window this gateway shares in, if it has more than a little payload in flight.
     pub(crate) fn busy_with(&self) -> Option<DiskId> {
         let Payload {
             write_bytes,
@@ -82,9 +82,11 @@ impl Gateway {
         self.parts.values().find_map(|part| Some(part.sent?.disk))
     }
 
-    /// Whether a request may be sent to this disk now. If not, a reply or a turn at the link lets the gateway go on.
+    /// Whether flow control lets a request be sent to `disk` now. If not, a reply or a turn at the link resumes the
+    /// gateway.
     ///
-    /// A retry is paced by its pause instead. Or writes that wait for space could fill the window, and keep out those that free some.
+    /// A retry is paced by its backoff instead. Otherwise writes that wait for space could fill the window, and keep
+    /// out those that free some.
     pub(super) fn has_window(&self, context: &mut DiskContext, disk: DiskId, payload: Payload, is_retry: bool) -> bool {
         let is_remote: bool = disk != context.config.disk;
         let is_write: bool = payload.write_bytes > 0;

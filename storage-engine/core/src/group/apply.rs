@@ -1,4 +1,4 @@
-//! Applying committed entries: a change of the map, of the attachment, or a command to hand over.
+//! Applies committed entries: changes the block map or the attachment, or delivers a meta group command.
 //!
 //! This is where epochs are enforced. Every replica applies the same entries in the same order, so every replica refuses
 //! the same ones; what a leader checks before it proposes only spares the log an entry that would be refused here.
@@ -25,32 +25,32 @@ use crate::membership::first_epoch;
 use crate::mutation::{Seeded, mutated};
 use crate::pace::trims::LONG_TRIM_BLOCKS;
 
-/// What applying an entry came to.
+/// The result of applying one committed entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum ApplyOutcome {
-    /// Took effect.
+    /// The entry took effect.
     Done,
-    /// The attachment was taken.
+    /// The attachment changed, and has this epoch.
     Attached(Epoch),
-    /// Refused: made under an epoch that no longer rules.
+    /// The entry was rejected for a stale attachment epoch. This is the current one.
     Fenced(Epoch),
-    /// Refused: another attachment came first.
+    /// The attach entry was rejected, because another one came first.
     AttachLost,
-    /// For the external state machine.
+    /// The entry is a command for the external state machine.
     External,
-    /// A change of the members, which the caller makes.
+    /// The entry is a membership change, which the caller has to make.
     Members(MemberChange),
-    /// It stands for an entry that the data replicas have. The caller raises the mirrored entry.
+    /// The entry is a witness's stub, whose payload the data replicas have. The caller raises the mirrored index.
     Elided,
-    /// Has no effect on any replica.
+    /// The entry has no effect, on any replica.
     Void,
-    /// The snapshot is there, made by this entry.
+    /// The snapshot exists, and was created at this log index.
     Snapshot(LogIndex),
-    /// Refused: the snapshot's number is spent.
+    /// The entry was rejected, because its snapshot id has been used before.
     Spent,
 }
 
-/// A volume's table of reservations, and its standing.
+/// A volume's table of persistent reservations, and its record of deletions and rewrites.
 pub(crate) type Records<'a> = (&'a mut Vec<u8>, &'a mut Option<Standing>);
 
 /// Applies the entry at `index` to a volume's state; `payload_block` is where its payload lies on this disk.
@@ -124,8 +124,8 @@ pub(crate) fn apply_header(
     }
 }
 
-/// Never smaller, and never a volume out of the meta group: one that was repeated, or overtaken by a larger one, has no effect on any
-/// replica.
+/// Expands a volume. A repeated or overtaken resize has no effect, since volumes never shrink. Nor has one of the meta
+/// group.
 fn apply_resize(size_blocks: u64, map: &mut BlockMap, seeded: Seeded) -> ApplyOutcome {
     let is_larger: bool = size_blocks > map.size_blocks() || mutated!(seeded, ResizesAsToldOnly);
     if is_larger && map.size_blocks() > 0 {
@@ -146,7 +146,7 @@ fn apply_elided(filled: Option<&Range<u64>>, map: &mut BlockMap) -> ApplyOutcome
     ApplyOutcome::Elided
 }
 
-/// The leaves that are evicted and must be here before the entry is applied.
+/// The evicted map leaves that must be loaded before the entry can be applied.
 pub(crate) fn evicted_for(header: &EntryHeader, map: &BlockMap) -> Missing {
     let (touching, first, blocks) = match header {
         EntryHeader::Write { lba, block_crcs, .. } => (Touching::Write, lba.0, block_crcs.len() as u64),
@@ -159,14 +159,14 @@ pub(crate) fn evicted_for(header: &EntryHeader, map: &BlockMap) -> Missing {
     map.evicted_for(touching, first..first.saturating_add(blocks))
 }
 
-/// Entries that wait to be applied, because leaves of the map are evicted, beyond which a follower takes no more: its leader sends them again.
+/// A follower takes no more entries while this many wait for evicted map leaves. Its leader resends them.
 const UNAPPLIED_MAX: usize = 8192;
 
 /// How far the log is applied.
 pub(super) struct Applied {
     index: u64,
     term: u64,
-    /// Entries that are committed and durable here, and wait.
+    /// Entries that are committed and durable here, but wait to be applied.
     backlog: VecDeque<Entry>,
 }
 
@@ -197,8 +197,8 @@ impl Applied {
 }
 
 impl Group {
-    /// Applies what is committed, in order, up to an entry that has to wait: for leaves that are evicted, or until a checkpoint has
-    /// written what has changed ([`crate::disk::pager`]). What waits is tried in each turn.
+    /// Applies committed entries in order, until one has to wait for evicted map leaves, or for a checkpoint to write
+    /// dirty ones ([`crate::disk::pager`]). Waiting entries are retried on every poll.
     pub(super) fn apply(&mut self, context: &mut DiskContext, mut committed: Vec<Entry>) {
         if committed.is_empty() && self.applied.backlog.is_empty() {
             return;
@@ -249,7 +249,7 @@ impl Group {
         self.account(context);
         self.catch_up.note_floor(context, self.applied.index());
         self.node.advance_apply_to(applied);
-        // Only now does raft-rs know that a swap's promotion is applied.
+        // A swap's removal can be proposed only here, once raft-rs knows that its promotion is applied.
         if let Some((id, remove)) = self.members.take_due_removal() {
             self.change_members(context, id, &MemberChange::Remove(remove));
         }
@@ -260,7 +260,7 @@ impl Group {
         }
     }
 
-    /// Whether nothing keeps the entry from being applied; asks for what is evicted.
+    /// Whether the entry can be applied now. Starts loading the evicted map leaves that it needs.
     fn may_apply(&self, context: &mut DiskContext, entry: &Entry) -> bool {
         let do_trims_pause: bool = context.now < context.trims.resumes();
         if !self.map.is_any_evicted() && !context.pager.holds_back() && !do_trims_pause {
@@ -287,7 +287,7 @@ impl Group {
         is_all_here && !is_paused && !(changes_map && context.pager.holds_back())
     }
 
-    /// Asks for the leaves that an entry will need, while it is on its way to the disk and to the other replicas.
+    /// Prefetches the map leaves that an entry will need, while it is being written and replicated.
     pub(super) fn load_ahead(&self, context: &mut DiskContext, header: &Bytes) {
         if self.map.is_any_evicted()
             && let Ok(header) = EntryHeader::decode(header)
@@ -306,7 +306,7 @@ impl Group {
             return;
         };
         if proposal.term != entry.term {
-            // Another leader's entry took the index: the proposal is gone for good.
+            // Another leader's entry has taken this index, so the proposal can never commit.
             context.reply(
                 self.spec.group,
                 proposal.origin,
@@ -339,13 +339,13 @@ impl Group {
     fn apply_data(&mut self, context: &mut DiskContext, entry: &Entry) -> ApplyOutcome {
         let header = match EntryHeader::decode(header_of(entry)) {
             Ok(header) => header,
-            // It was encoded by a leader of this version and its checksum held: there is no way to go on from here.
+            // The checksum was valid, so a leader wrote this header. Skipping the entry would be a divergence.
             Err(error) => unreachable_entry(self, entry.index, &error.to_string()),
         };
         let payload_block = if header.payload_blocks() == 0 {
             0
         } else {
-            // raft-rs hands out what is committed *and* durable here; an entry that is durable has its place.
+            // raft-rs delivers only entries that are committed *and* durable here, so their location is known.
             let placed = self.node.store().get(entry.index).and_then(|kept| kept.location);
             match placed {
                 Some(location) => location.payload_block,
@@ -396,7 +396,7 @@ impl Group {
                 outcome
             }
             ApplyOutcome::Snapshot(_) => {
-                // After a restart without a quorum, nobody could tell this replica that the snapshot is committed.
+                // Persist the commit index: after a restart without a quorum, nobody could confirm the snapshot.
                 self.push_hard_state(context);
                 outcome
             }

@@ -22,7 +22,7 @@ pub(crate) struct Attachment {
     holder: Holder,
     /// The table of persistent reservations, which only frontends interpret.
     reservations: Vec<u8>,
-    /// Which connections are out of date ([`super::standing`]).
+    /// The volume's last deletion and rewrite, which make older connections stale ([`super::standing`]).
     standing: Option<Standing>,
     holder_heard: Timestamp,
     /// The gateway through which the holder uses the volume, if it was heard from since this replica leads.
@@ -67,14 +67,14 @@ impl Attachment {
         self.holder.revert()
     }
 
-    /// The answer to a writer whose epoch has ended.
+    /// The error for a writer whose epoch is stale.
     pub(super) const fn fenced(&self) -> BlockError {
         BlockError::Fenced {
             current: self.epoch.get(),
         }
     }
 
-    /// The entry that gives the volume to `holder`, under the next epoch.
+    /// The log entry that attaches the volume to `holder`, under the next epoch.
     pub(super) fn pass_to(&self, holder: Holder) -> EntryHeader {
         let epoch: Epoch = self.epoch.next();
         EntryHeader::Attach { epoch, holder }
@@ -93,7 +93,7 @@ impl Attachment {
         self.reservations.clone_from(&state.reservations);
     }
 
-    /// A new leader gives the holder a whole timeout to show itself.
+    /// Restarts the holder timeout, since a new leader has not heard from the holder yet.
     pub(super) const fn begin_leading(&mut self, now: Timestamp) {
         (self.holder_heard, self.holder_at) = (now, None);
     }
@@ -129,10 +129,10 @@ impl Attachment {
         Ok(self.pass_to(holder))
     }
 
-    /// Why the volume may not pass to `holder`, if so. A client that named itself and holds the volume gives way to itself in a later
-    /// generation, alive or not, and never to an earlier one. What was granted already is granted again: its reply was lost.
+    /// Why the volume may not be attached to `holder`, if so. A named client is displaced by its own later generation,
+    /// alive or not, and never by an earlier one. A repeated request is granted again, since its reply was lost.
     ///
-    /// Once it is silent, an attach or a detach displaces it, but never the write of a client without a name.
+    /// Once a named holder has timed out, an explicit attach or detach displaces it, but an anonymous write never does.
     fn refuse(&self, context: &DiskContext, holder: Holder, mode: AttachMode, requester: Holder) -> Option<BlockError> {
         let is_own = self.holder == requester || (self.holder == holder && !holder.is_nobody());
         let [present, asking] = [self.holder, requester].map(Holder::client);
@@ -178,7 +178,7 @@ impl Attachment {
         !context.is_overdue(disk, self.holder_heard, context.config.timing.holder_timeout)
     }
 
-    /// Whether the holder has been silent since this replica leads, and a successor may not have had its chance yet.
+    /// Whether this leader has not heard from the holder yet, and a new holder may not have had time to take over.
     pub(super) fn waits_for_holder(&self, context: &DiskContext, leading_since: Timestamp) -> bool {
         let timing: &Timing = &context.config.timing;
         !self.holder.is_nobody()
@@ -186,20 +186,21 @@ impl Attachment {
             && context.now.since(leading_since) < timing.holder_timeout + timing.election_timeout()
     }
 
-    /// The entry to propose for a detachment. `None` if another attachment rules by now, so that there is nothing to give back.
+    /// The log entry that detaches the volume. `None` if the attachment with this epoch has already ended.
     pub(super) fn detach(&self, epoch: Epoch) -> Option<EntryHeader> {
         (epoch == self.epoch && !self.holder.may_rewrite()).then(|| self.pass_to(Holder::NOBODY))
     }
 
-    /// An attachment is applied. Returns the gateway of the `former` holder if the volume was taken from it. A leader tells that gateway,
-    /// so that it can tell who was connected then from who comes later. If the word is lost, it finds out with its next write.
+    /// Notes that an attach entry was applied. Returns the gateway of the `former` holder, if that has lost the volume.
+    /// The leader notifies it, so that it fences only the clients connected at that moment. If the notice is lost, the
+    /// gateway finds out with its next write.
     pub(super) fn attached(&mut self, context: &DiskContext, members: &Membership, former: Holder) -> Option<Origin> {
-        // A renewal is no sign of life: a holder that hears no reply repeats it for ever.
+        // A renewal does not prove the holder alive: one that receives no replies repeats it forever.
         if self.holder == former {
             return None;
         }
         self.holder_heard = context.now;
-        // A leader that has not heard of the holder yet knows where a node with a replica serves its clients.
+        // If the holder's gateway is unknown and its node has a replica, the gateway is on that replica's disk.
         let member = || members.all().find(|member| former == member.node.into());
         self.holder_at.take().or_else(|| match member()?.disk {
             disk if disk == context.config.disk => Some(Origin::Local(0)),

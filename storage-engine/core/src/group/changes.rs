@@ -16,14 +16,14 @@ use crate::disk::pager::Unseen;
 use crate::event::{ChangesPart, ChangesRequest, CommandError, CommandReply};
 use crate::map::{Change, ChangeKind, ChangedRows, Maps, View};
 
-/// Leaves that one request looks at: those of 256 MiB of a full volume, so that whoever else waits for the core hardly notices.
+/// The most map leaves that one request scans: 256 MiB of a full volume, which hardly delays other work.
 const LEAVES_MAX: usize = 128;
-/// Rows of one answer: 100 KiB.
+/// The most rows in one reply, which take 100 KiB.
 const ROWS_MAX: usize = 4096;
 
 impl StoredBlocks<'_> {
-    /// The first part, from a block on, of what changed from one snapshot to a later one. `may_see_base` is asked only if a clone's
-    /// base has to be looked at.
+    /// One page of the blocks that changed between two snapshots. `may_see_base` is called only if a clone's base must
+    /// be read.
     pub(super) fn changes(
         &self,
         groups: &dyn Maps,
@@ -66,7 +66,7 @@ impl StoredBlocks<'_> {
         }))
     }
 
-    /// The first part, from a block on, of what a revert would write now.
+    /// One page of the blocks that a revert to the snapshot `to` would write now.
     pub(super) fn changes_back(
         &self,
         ChangesRequest { to, lba, .. }: ChangesRequest,
@@ -87,7 +87,7 @@ impl StoredBlocks<'_> {
         }))
     }
 
-    /// All that a snapshot of a clone shows, its base's blocks included.
+    /// One page of the allocated blocks of a clone's snapshot, including those in its base.
     fn allocated(&self, groups: &dyn Maps, to: View<'_>, lba: Lba) -> Result<ChangedRows, Unseen<CommandError>> {
         let range = base::step_of(groups, to, lba.0..to.size_blocks());
         let (mut rows, mut next): (Vec<Change>, Option<Lba>) =

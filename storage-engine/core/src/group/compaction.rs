@@ -27,7 +27,7 @@ use crate::event::GroupSpec;
 use crate::membership::Membership;
 use crate::mutation::{Seeded, mutated};
 
-/// Why a log is not cut.
+/// Why a request to compact the meta group's log is refused.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CutRefusal {
     #[error("entry {1} of group {0} cannot hold the state of entry {2}")]
@@ -37,7 +37,8 @@ pub(super) enum CutRefusal {
 }
 
 impl GroupLog {
-    /// The cut behind the entry `behind`, of which the commands up to `complete` hold what came. `None` if the log is cut there already.
+    /// Plans to compact the log up to `behind`. The commands up to `complete` contain the state machine's snapshot of
+    /// that index. `None` if the log is already compacted that far.
     pub(super) fn plan_cut(
         &self,
         spec: &GroupSpec,
@@ -76,7 +77,7 @@ impl GroupLog {
         }))
     }
 
-    /// The members when the entry at `upto` was applied. All headers of this group are in memory.
+    /// The membership as of the entry `upto`. It relies on the meta group keeping all its entry headers in memory.
     fn members_at(&self, spec: &GroupSpec, upto: u64) -> Membership {
         let mut members: Membership = self.cut().map_or_else(|| Membership::of(&spec.members), membership_of);
         for index in self.truncated() + 1..=upto {

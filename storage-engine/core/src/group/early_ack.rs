@@ -27,10 +27,10 @@ use crate::disk::DiskContext;
 use crate::event::GroupSpec;
 use crate::mutation::mutated;
 
-/// Writes of one volume that are acknowledged and not applied, and their payload.
+/// Limits on a volume's writes that are acknowledged but not applied: their number, and their payload.
 const WRITES_MAX: usize = 1024;
 const BYTES_MAX: u64 = 8 << 20;
-/// With more of them, a read waits for all instead of looking at each.
+/// With more unapplied writes than this, a read waits for all of them instead of searching for overlaps.
 const SEARCHED_MAX: usize = 64;
 
 struct Acknowledged {
@@ -47,7 +47,7 @@ pub(super) struct EarlyAcks {
 }
 
 impl EarlyAcks {
-    /// Everything up to `index` is applied.
+    /// Forgets the acknowledged writes up to `index`, which are applied.
     pub(super) fn applied(&mut self, index: u64) {
         while self.writes.front().is_some_and(|write| write.index <= index) {
             self.bytes -= self.writes.pop_front().map_or(0, |write| write.bytes);

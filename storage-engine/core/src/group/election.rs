@@ -9,28 +9,28 @@ use crate::event::Report;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// Ticks after which the first member of a fresh group campaigns again if nobody leads: its peers may not have made
-/// their replicas yet.
+/// The interval in ticks at which a new group's first member campaigns while there is no leader. Its peers may not have
+/// created their replicas yet.
 const FRESH_CAMPAIGN_TICKS: u32 = 4;
 
-/// The time-out that was drawn for an election.
+/// The randomized election timeout.
 #[derive(Default)]
 struct ElectionTimeout {
-    /// For this term, and this state in it.
+    /// The term for which the timeout was drawn. It is drawn again when this or `state` changes.
     term: u64,
     state: StateRole,
-    /// 0 if none was drawn yet.
+    /// The timeout in ticks; 0 if none was drawn yet.
     ticks: usize,
-    /// All ticks that the replica has had, which time a fresh group's campaigns.
+    /// The ticks since the replica started, which time a new group's early campaigns.
     age: u32,
-    /// Ticks for which its end has waited for a congested link.
+    /// The ticks by which the timeout has been extended for a congested link.
     waited_ticks: u64,
 }
 
-/// Who leads, as was last reported.
+/// The leader that was last reported to the engine.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 struct KnownLeader {
-    /// 0 for nobody.
+    /// The leader's replica id; 0 for none.
     replica: u64,
     is_local: bool,
 }
@@ -39,7 +39,7 @@ struct KnownLeader {
 pub(super) struct Election {
     timeout: ElectionTimeout,
     started: Timestamp,
-    /// A founding member that a command created in this run. It cannot have promised anything in an earlier one.
+    /// Whether this is an initial member created since the core started, so that no earlier lease depends on it.
     is_new: bool,
     /// The group is new, and has not had a leader yet.
     is_fresh: bool,
@@ -75,16 +75,16 @@ impl Election {
 }
 
 impl Group {
-    /// A replica that has just been recovered may have told a leader before that it would vote for nobody else: see the
-    /// `lease` module. One that was made in this run has not: it answers a leader when its creation is durable, as the term that it
-    /// hears of must be, and raft-rs remembers for it since.
+    /// Whether the replica may vote. After a restart it waits for an election timeout, because a leader's lease may
+    /// rest on a promise that it has forgotten (`lease`). A newly created replica need not wait: it answers a leader
+    /// only once its creation is durable, and raft-rs has remembered every promise since.
     pub(super) fn may_vote(&self, context: &DiskContext) -> bool {
         self.election.is_new
             || context.now.since(self.election.started) >= context.config.timing.election_timeout()
             || mutated!(context.seeded, VotesAfterRestart)
     }
 
-    /// Asks to lead; the vote decides.
+    /// Starts an election with this replica as the candidate.
     pub(crate) fn campaign(&mut self, context: &DiskContext) {
         if self.elects_itself(context) {
             sole_voter::campaign(&mut self.node, self.applied.index());
@@ -93,7 +93,7 @@ impl Group {
         }
     }
 
-    /// raft-rs draws its time-outs from the thread's generator; the core is deterministic, so it draws its own.
+    /// Draws the election timeout from the core's seeded generator. raft-rs's own would not be deterministic.
     fn draw_election_timeout(&mut self, context: &mut DiskContext) {
         let (term, state) = (self.term(), self.node.raft.state);
         if (self.election.timeout.term, self.election.timeout.state) != (term, state)
@@ -102,12 +102,12 @@ impl Group {
             let base = u64::from(context.config.timing.election_ticks);
             #[allow(clippy::cast_possible_truncation, reason = "a few dozen ticks")]
             let ticks = match self.catch_up.floor() {
-                // The witness's lease must have ended by then, because it would not campaign instead.
+                // Wait until a witness is free to vote again, since it would not campaign instead.
                 None if self.members.applied().has_voting_witness() && !self.map.is_witness() => {
                     base + 2 + context.random_below(base / 4 + 1)
                 }
                 None => base + context.random_below(base / 2 + 1),
-                // It does not campaign, and must be free to vote before it would.
+                // A replica that has discarded its state never campaigns, and must be free to vote before it would.
                 Some(_) => base + base / 2,
             } as usize;
             self.election.timeout = ElectionTimeout {
@@ -183,7 +183,7 @@ impl Group {
         self.election.is_fresh &= nobody_leads;
     }
 
-    /// Called before a tick of raft-rs. Returns whether that is left out, because it would end the election timeout too early.
+    /// Whether to skip a raft-rs tick that would end the election timeout while a congested link delays messages.
     #[cold]
     fn waits_for_links(&mut self, context: &DiskContext) -> bool {
         if self.node.raft.election_elapsed + 1 < context.config.timing.election_ticks as usize {
@@ -197,14 +197,14 @@ impl Group {
             }
             StateRole::Follower => self.address(self.leader().unwrap_or(ReplicaId(self.node.raft.vote))),
             StateRole::Candidate => self.members.most_delayed_disk(context),
-            // Late answers count for its next attempt, which has the same term.
+            // Late pre-votes count for the next attempt, which has the same term.
             StateRole::PreCandidate => None,
         };
         self.election.timeout.waited_ticks += 1;
         awaited.is_some_and(|disk| self.election.timeout.waited_ticks <= context.link_delay_ticks(disk))
     }
 
-    /// raft-rs is about to depose a leader that has not heard from a quorum.
+    /// Counts voters behind congested links as active, before raft-rs deposes a leader for lack of a quorum.
     fn count_delayed_voters(&mut self, context: &DiskContext) {
         for voter in Vec::from_iter(self.other_voters()) {
             if self.answers_in_time(context, voter)
@@ -220,7 +220,7 @@ impl Group {
         self.node.raft.state == StateRole::Candidate && self.members.is_any_voter_congested(context)
     }
 
-    /// Whether this replica's own vote decides an election.
+    /// Whether this replica is the group's only voter.
     pub(super) fn elects_itself(&self, context: &DiskContext) -> bool {
         matches!(&self.members.applied().voters[..], [voter] if voter.replica == self.replica)
             && !mutated!(context.seeded, LeadsBeforeDurable)

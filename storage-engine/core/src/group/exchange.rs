@@ -13,14 +13,15 @@ use crate::event::Report;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// What a follower answers a leader with.
+/// A follower's record of the leader's last message, on which the leader's lease rests.
 #[derive(Default)]
 pub(super) struct HeardStamp {
     /// The leader's term.
     term: u64,
-    /// The highest stamp handled from it.
+    /// The highest timestamp among the leader's messages, which the follower echoes.
     stamp_ns: u64,
-    /// When its last message was handled. Its lease may rest on this replica for a while after that ([`super::lease`]).
+    /// When the leader's last message was handled. Its lease may rely on this replica for a while after that
+    /// ([`super::lease`]).
     at: Option<Timestamp>,
 }
 
@@ -31,14 +32,14 @@ impl HeardStamp {
             .is_some_and(|at| context.now.since(at) < context.config.timing.promise())
     }
 
-    /// Whether a request for a vote may be considered. A leader that has started a transfer has given its lease up.
+    /// Whether a vote request may be considered. During a leader's lease, only one for a transfer is.
     fn admits(&self, context: &DiskContext, request: &RaftMessage) -> bool {
         !self.is_binding(context) || (request.context == CAMPAIGN_TRANSFER && request.term.get() > self.term)
     }
 }
 
 impl Group {
-    /// Whether a message from a disk is for this replica, and from one that it listens to.
+    /// Whether a message is addressed to this replica, and comes from a replica that it accepts messages from.
     #[inline(always)]
     pub(super) fn is_addressed(&mut self, disk: DiskId, from: ReplicaId, to: ReplicaId) -> bool {
         if to != self.replica || !self.hears(from, disk) {
@@ -48,14 +49,14 @@ impl Group {
         true
     }
 
-    /// A Raft message has arrived from a disk.
+    /// Checks a Raft message from `disk`, and passes it to raft-rs.
     pub(crate) fn step(&mut self, context: &mut DiskContext, disk: DiskId, mut wire: RaftMessage) {
         if !self.is_addressed(disk, wire.from, wire.to) {
             return;
         }
         self.wake_for_message(context, &wire);
         if wire.kind == RaftKind::TimeoutNow {
-            // Its promotion may have been committed by a message of this turn, and raft-rs does not campaign before that is applied.
+            // A promotion may just have been committed, and raft-rs does not campaign before it is applied.
             self.drive(context);
         }
         if !self.accepts(context, &wire) {
@@ -117,9 +118,9 @@ impl Group {
         }
     }
 
-    /// What the message proves that this replica had acknowledged and does not have any more. A leader tells a follower to commit only what
-    /// that follower has confirmed, and takes no confirmation of more than it has. So the disk is not what it was, and nothing on it can
-    /// be relied on: not even that it has not voted in this term.
+    /// The reason to fail the disk, if the message proves that this replica has lost entries which it had acknowledged.
+    /// A leader tells a follower to commit only what that has confirmed, and gets no confirmation beyond its own log.
+    /// So the disk was rolled back, and nothing on it can be trusted, not even that it has not voted in this term.
     fn forgotten(&self, wire: &RaftMessage) -> Option<String> {
         let last = self.node.raft.raft_log.last_index();
         let (is_proof, index) = match wire.kind {
@@ -161,7 +162,7 @@ impl Group {
         }
     }
 
-    /// What a follower's message says beside Raft: its stamp and its room.
+    /// Records what a follower's response carries besides Raft's fields: its echoed timestamp and free space.
     fn note_response(&mut self, context: &mut DiskContext, wire: &RaftMessage) {
         if !matches!(wire.kind, RaftKind::AppendResponse | RaftKind::HeartbeatResponse) {
             return;
@@ -211,7 +212,7 @@ impl Group {
         }
     }
 
-    /// The wire form of a message: a leader's with its stamp, a follower's with the stamp it answers and its room.
+    /// Converts a message to its wire form. A leader adds a timestamp; a follower echoes that, and adds its free space.
     #[inline(always)]
     pub(super) fn stamped(&mut self, context: &DiskContext, mut message: Message) -> Option<RaftMessage> {
         let mut wire: RaftMessage = message::to_wire(self.spec.group, &mut message)?;

@@ -19,32 +19,32 @@ use crate::disk::{DiskContext, Origin, ReadPurpose, blocks_match};
 use crate::event::{CommandReply, DiskFault, Report};
 use crate::mutation::mutated;
 
-/// A payload that is damaged wherever it is read is looked for so many times more before the disk counts as failed.
+/// How often a command that is corrupt on every replica is reread before the disk counts as failed.
 const LOST_TRIES: u32 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct External {
-    /// The last index handed over; `None` until the state machine has said where it stands.
+    /// The last index delivered; `None` until the state machine has reported its applied index.
     delivered: Option<u64>,
-    /// A payload is being read for the index after `delivered`.
+    /// Whether the payload of the next command to deliver is being read.
     is_reading: bool,
-    /// How often that payload was damaged on every replica that answered.
+    /// How often the next command's payload was corrupt on every replica that answered.
     lost: u32,
     replies: BTreeMap<u64, Origin>,
-    /// Who waits for everything up to an index to be handed over.
+    /// The read barriers that wait until everything up to an index is delivered.
     barriers: Vec<(u64, Origin)>,
 }
 
-/// A command as it stands in the log.
+/// A command's entry in the Raft log, with its decoded header.
 struct LoggedCommand {
     entry: LogEntry,
-    /// In bytes: its payload is padded to whole blocks.
+    /// The command's length in bytes. Its payload is padded to whole blocks.
     length: u32,
     block_crcs: Vec<u32>,
 }
 
 impl External {
-    /// The state machine holds everything up to `applied`.
+    /// Starts delivery after `applied`, the last index that the state machine has.
     pub(super) fn start(&mut self, applied: LogIndex) {
         self.delivered = Some(applied.get().max(super::BASE));
     }
@@ -53,7 +53,7 @@ impl External {
         self.replies.insert(index, origin);
     }
 
-    /// Replies to `origin` when everything up to `index` has been handed over.
+    /// Replies to `origin` once everything up to `index` has been delivered.
     pub(super) fn add_barrier(&mut self, context: &mut DiskContext, index: u64, origin: Origin) {
         self.barriers.push((index, origin));
         self.release_barriers(context);
@@ -69,7 +69,7 @@ impl External {
                 continue;
             }
             let index = delivered + 1;
-            // An external group's headers are never evicted, so that what is applied is in memory.
+            // The meta group's entry headers are never evicted, so an applied entry is in memory.
             let Some(entry) = log.get(index) else {
                 break;
             };
@@ -93,7 +93,7 @@ impl External {
         self.release_barriers(context);
     }
 
-    /// What comes next was cut off the log ([`super::compaction`]).
+    /// Tells the state machine that log compaction has dropped its next commands ([`super::compaction`]).
     fn skip_to_cut(&mut self, context: &mut DiskContext, group: GroupId, upto: LogIndex) {
         (self.delivered, self.lost) = (Some(upto.get()), 0);
         if !mutated!(context.seeded, CutUntold) {
@@ -107,7 +107,7 @@ impl External {
         }
     }
 
-    /// A command's payload was read back. Returns what has to be repaired, if it is damaged.
+    /// Delivers a command whose payload was read from the disk. If that is corrupt, returns what has to be repaired.
     pub(super) fn payload_read(
         &mut self,
         context: &mut DiskContext,
@@ -138,7 +138,7 @@ impl External {
         })
     }
 
-    /// What was lost of a command's payload is found, or will not be.
+    /// Handles the outcome of repairing a command's corrupt payload.
     pub(super) fn repaired(
         &mut self,
         context: &mut DiskContext,
@@ -156,9 +156,9 @@ impl External {
                 let payload = Bytes::from(blocks.concat());
                 self.hand_over_command(context, group, index, payload.slice(..length as usize));
             }
-            // The next turn reads it again.
+            // No peer has answered. The next poll reads the payload again.
             RepairOutcome::Unanswered => self.is_reading = false,
-            // What was read wrongly, here and there, may be read well the next time.
+            // The read errors, here and on the peers, may be transient.
             RepairOutcome::Lost { .. } if self.lost < LOST_TRIES => {
                 self.lost += 1;
                 self.is_reading = false;

@@ -14,20 +14,20 @@ use crate::event::DiskFault;
 use crate::log::{FrameEntry, FrameFault, FrameRead, parse_frame_entries};
 use crate::map::DiskRun;
 
-/// Frames read ahead when old headers are wanted; more of them within so many bytes of the log.
+/// The least and the most log frames read ahead for old entry headers. Beyond the least, they must lie within the span.
 const FETCH_FRAMES_MIN: usize = 32;
 const FETCH_FRAMES_MAX: usize = 256;
 const FETCH_SPAN_BYTES: u64 = 2 << 20;
-/// Old headers kept parked for one group.
+/// The most old entry headers that one group caches after reading them back.
 const FETCHED_MAX: usize = 4096;
 
-/// A read-back of old headers.
+/// A read of old entry headers from the disk's log, for a lagging follower.
 struct Fetch {
     request: super::storage::FetchRequest,
-    /// The offset of the frame that has the entry which is asked for.
+    /// The offset of the log frame that has the first requested entry.
     first: Option<u64>,
     missing: usize,
-    /// Parked only when all are read. Otherwise the follower would advance, and ask for those that are still being read.
+    /// The entries read so far. If cached early, the follower would advance and request the rest again.
     entries: Vec<FrameEntry>,
 }
 
@@ -39,7 +39,7 @@ pub(super) struct Fetches {
 }
 
 impl Fetches {
-    /// Numbers a read for a follower, of headers or of payload.
+    /// Allocates the serial number for a read of old headers or payload.
     pub(super) const fn next_number(&mut self) -> u64 {
         self.last += 1;
         self.last
@@ -52,8 +52,8 @@ impl Fetches {
     /// Starts reading back the old headers that raft-rs has asked for.
     pub(super) fn start(&mut self, context: &mut DiskContext, group: GroupId, log: &mut GroupLog) {
         for request in log.take_wanted() {
-            // raft-rs asks anew at every proposal while the entries are under way. The follower of a request that is
-            // dropped here is served by its twin, or asks again after its next heartbeat.
+            // raft-rs repeats its request on every proposal while the read is pending. The follower of a dropped
+            // duplicate is served by the first request, or asks again after its next heartbeat.
             if self.waiting.values().any(|fetch| fetch.request.low == request.low) {
                 continue;
             }
@@ -88,7 +88,7 @@ impl Fetches {
         }
     }
 
-    /// A frame's header was read back, or the beginning of one. Returns whether the entry that was asked for is lost.
+    /// Handles the read of a log frame's header, or of its first part. Returns whether the requested entry is lost.
     pub(super) fn frame_read(
         &mut self,
         context: &mut DiskContext,
@@ -115,7 +115,7 @@ impl Fetches {
                 tracing::error!(%group, %error, "old entries cannot be read back");
                 context.header_damaged(frame.offset);
             }
-            // It was read ahead, and may still be on its way to the disk.
+            // This frame was only read ahead, and its write may still be in flight.
             Err(_) => {}
         }
         waiting.missing -= 1;
@@ -139,7 +139,7 @@ impl Fetches {
                 );
             }
             let store = node.store();
-            // What was truncated meanwhile is not lost: raft-rs finds that out, and asks for a state.
+            // An entry that was compacted meanwhile is not lost: raft-rs notices, and asks for a state transfer.
             if store.fetched(done.request.low).is_some() || done.request.low <= store.truncated() {
                 node.on_entries_fetched(done.request.context);
             } else {

@@ -22,23 +22,23 @@ use crate::disk::{DiskContext, Room};
 use crate::event::Report;
 use crate::time::Timestamp;
 
-/// Rows of the maps that are looked at for one entry.
+/// The most block map rows that are scanned for one flattening entry.
 const ROWS_MAX: usize = 1024;
-/// After what could not be done, a leader waits for so long.
+/// The pause before flattening is retried after a failure.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// What a leader is about to fill next.
+/// The next range that a leader copies from a clone's base.
 pub(crate) struct FillPlan {
     term: u64,
     lba: u64,
     skip: u64,
-    /// What the base shows behind that, in a row.
+    /// The consecutive data of the base to copy, which starts `skip` blocks after `lba`.
     pub(super) found: Vec<Shown<'static>>,
     crcs: Vec<u32>,
 }
 
 impl FillPlan {
-    /// What the replica remembers of it.
+    /// Identifies this range while it is being copied.
     const fn under_way(&self) -> FillUnderWay {
         FillUnderWay {
             term: self.term,
@@ -46,12 +46,12 @@ impl FillPlan {
         }
     }
 
-    /// Bytes that are read for it.
+    /// The bytes that have to be read from the base for this range.
     pub(crate) const fn bytes(&self) -> u64 {
         self.crcs.len() as u64 * BLOCK_BYTES
     }
 
-    /// Takes what comes next; whether there is room for more.
+    /// Extends the range by the next extent of the base. Returns whether more can be added.
     fn take(&mut self, own: GroupId, mut shown: Shown<'static>) -> bool {
         let room = u64::from(ENTRY_BLOCKS_MAX) - self.crcs.len() as u64;
         match &mut shown.content {
@@ -72,48 +72,49 @@ impl FillPlan {
     }
 }
 
-/// The stretch that is being filled.
+/// The range of a clone that is being copied from its base.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct FillUnderWay {
-    /// The term in which it was begun.
+    /// The term in which the copy was started.
     term: u64,
-    /// Its first block.
+    /// The range's first block.
     lba: u64,
 }
 
-/// How long a leader waits for the base to appear on its disk. It can serve no read of the base meanwhile, and then lets another lead.
+/// How long a clone's leader waits for the base to appear on its disk before it transfers leadership. It cannot serve
+/// reads of the base meanwhile.
 const BASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a replica that leads a clone does to make it whole.
+/// A leader's progress in flattening a clone.
 #[derive(Default)]
 pub(super) struct Flattening {
     under_way: Option<FillUnderWay>,
     not_before: Timestamp,
     /// The term in which this disk was found to lack the base, and since when.
     baseless: Option<(u64, Timestamp)>,
-    /// This disk's replica of the source, or of a source of that, is set aside.
+    /// Whether this disk's replica of the clone's source, or of an ancestor of that, has diverged.
     is_base_set_aside: bool,
 }
 
 impl Group {
-    /// Whether a replica that this clone would read from is set aside.
+    /// Whether a local replica that this clone would read from has diverged from its volume.
     pub(crate) fn finds_base_set_aside(&self, groups: &BTreeMap<GroupId, Self>) -> bool {
         let source = |clone: &Self| groups.get(&clone.map.base().filter(|base| !base.is_backup())?.group);
         let sources = std::iter::successors(source(self), |clone| source(clone));
         sources.take(base::BASES_MAX).any(Self::is_itself_set_aside)
     }
 
-    /// Takes what [`Self::finds_base_set_aside`] has said.
+    /// Caches the result of [`Self::finds_base_set_aside`].
     pub(crate) const fn note_base(&mut self, is_set_aside: bool) {
         self.flattening.is_base_set_aside = is_set_aside;
     }
 
-    /// Whether it is a clone that could not read its base here, so that another replica should lead.
+    /// Whether this is a clone that could not read its base here, so that another replica should lead.
     pub(super) fn shuns_leading(&self) -> bool {
         self.flattening.is_base_set_aside && self.map.base().is_some()
     }
 
-    /// Whether it is time to fill more.
+    /// Whether this replica leads a clone, and should copy its next range from the base now.
     pub(crate) fn is_to_fill(&self, context: &DiskContext) -> bool {
         let next = FillUnderWay {
             term: self.term(),
@@ -127,7 +128,7 @@ impl Group {
             && context.now >= self.flattening.not_before
     }
 
-    /// What to fill next; why not if a base is not there, or leaves are evicted.
+    /// Plans the next range to copy from the base. Fails if a base is not on this disk, or map leaves are evicted.
     pub(crate) fn plan_fill(&self, groups: &BTreeMap<GroupId, Self>) -> Result<FillPlan, Unseen<GatewayResult>> {
         let range = base::step_of(groups, self.map.oldest_time(), self.map.base_range());
         let own = self.spec.group;
@@ -139,7 +140,7 @@ impl Group {
             crcs: Vec::new(),
         };
         let mut rows = 0;
-        // What the oldest time does not show of the base, none does.
+        // Walk the clone's oldest view: a block of the base that is hidden there is hidden in all later ones.
         base::walk(groups, (own, self.map.oldest_time()), range, &mut |shown| {
             rows += 1;
             plan.take(own, shown.into_owned()) && rows < ROWS_MAX
@@ -147,7 +148,7 @@ impl Group {
         Ok(plan)
     }
 
-    /// Does what is planned; without a plan, nothing for a while.
+    /// Starts copying the planned range. Without a plan the base is missing: waits, then hands over leadership.
     pub(crate) fn begin_fill(&mut self, context: &mut DiskContext, plan: Option<FillPlan>) {
         let (term, was) = (self.term(), self.flattening.baseless.take());
         if plan.is_none() {
@@ -166,7 +167,7 @@ impl Group {
         self.gather_fill(context, plan);
     }
 
-    /// What was to be filled has been read.
+    /// Proposes a range that has been read from the clone's base as a log entry.
     pub(super) fn fill_read(
         &mut self,
         context: &mut DiskContext,

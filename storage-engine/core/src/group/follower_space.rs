@@ -19,17 +19,17 @@ use crate::time::Timestamp;
 /// when it found the follower behind.
 const KEEPS_UP_WITHIN: Duration = Duration::from_secs(1);
 
-/// A follower without capacity that confirms nothing for so long cannot take its next entry.
+/// A follower without capacity that confirms nothing for this long counts as stuck at its next entry.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 
-/// Proposals whose places in the log are remembered; of a follower that is further behind the blocks under way are not known exactly, and
-/// it does not keep up.
+/// The most proposals whose sizes are remembered. For a follower that lags further, the unconfirmed blocks are
+/// underestimated, but it does not count for admission anyway.
 const SENT_MAX: usize = 4096;
 
-/// A replica that stays behind for so long is said to.
+/// A replica that stays behind for this long is reported.
 pub(super) const TOLD_AFTER: Duration = Duration::from_secs(5);
 
-/// What a follower reports that has refused an entry or a state for capacity.
+/// The free space that a follower reports after it has refused an entry or a state transfer for lack of capacity.
 pub(super) const NO_CAPACITY: Room = Room {
     free_blocks: u64::MAX,
     room_blocks: 0,
@@ -39,14 +39,14 @@ pub(super) const NO_CAPACITY: Room = Room {
 struct Heard {
     room: Room,
     at: Timestamp,
-    /// The last index that it has confirmed.
+    /// The last log index that the follower has confirmed.
     matched: u64,
-    /// Since when it has been answering from there, behind and without capacity.
+    /// Since when the follower has been responding without progress, while behind and out of capacity.
     waits_since: Timestamp,
     behind: Option<Behind>,
-    /// It is new, was offline, needed a state or fell far behind, and has not kept up since.
+    /// The follower is new, was offline, needed a state transfer or fell far behind, and has not kept up since.
     is_catching_up: bool,
-    /// It is catching up because it fell behind without having been absent.
+    /// The follower is catching up because it is slow, not because it was offline.
     is_only_slow: bool,
 }
 
@@ -56,10 +56,10 @@ impl Heard {
     }
 }
 
-/// A replica does not keep up.
+/// Since when a follower has been behind the commit index.
 #[derive(Clone, Copy, Debug)]
 struct Behind {
-    /// The index that it is still to reach.
+    /// The commit index at the time `since`, which the follower has yet to reach.
     target: u64,
     since: Timestamp,
 }
@@ -68,25 +68,25 @@ struct Behind {
 #[derive(Debug)]
 struct SentBlocks {
     index: u64,
-    /// All blocks that were proposed before it.
+    /// The total of the blocks that were proposed before this entry.
     before: u64,
 }
 
-/// What followers have said of their disks, and what was sent to them, since this replica leads.
+/// A leader's record of its followers' free space and progress, and of the payload proposed in its term.
 #[derive(Debug, Default)]
 pub(super) struct FollowerSpace {
     heard: BTreeMap<ReplicaId, Heard>,
     /// The last proposals with payload.
     sent: VecDeque<SentBlocks>,
-    /// Blocks that were proposed in all.
+    /// The total of the payload blocks proposed in this term.
     blocks: u64,
     /// Unless this is set, no follower is catching up.
     may_catch_up: bool,
 }
 
 impl FollowerSpace {
-    /// A follower has said what room it has. Its log is known to match up to `matched`. Its catch-up ends only if it `is_near`.
-    /// Returns for how long it has not kept up.
+    /// Records a follower's free space and matched index. Its catch-up can end only if it `is_near`. Returns for how
+    /// long it has been lagging, if it is.
     pub(super) fn heard(
         &mut self,
         from: ReplicaId,
@@ -133,8 +133,8 @@ impl FollowerSpace {
         self.heard.get(&replica).is_some_and(|heard| heard.is_only_slow)
     }
 
-    /// A follower misses entries from now on. It is up to date again once it has reached, within [`KEEPS_UP_WITHIN`], the commit index
-    /// that the leader had at one of its later responses.
+    /// Marks a follower that is about to miss entries as catching up. It is up to date again once it reaches, within
+    /// [`KEEPS_UP_WITHIN`], the commit index that the leader had at one of its later responses.
     pub(super) fn note_absence(&mut self, replica: ReplicaId) {
         let Some(heard) = self.heard.get_mut(&replica) else {
             return;
@@ -162,14 +162,14 @@ impl FollowerSpace {
         lagging.map(|(replica, _)| *replica)
     }
 
-    /// Whether a follower can store so much without garbage collection, as far as it has said.
+    /// Whether a follower has reported enough free space to store `bytes` without garbage collection.
     pub(super) fn has_free_bytes(&self, replica: ReplicaId, bytes: u64) -> bool {
         self.heard
             .get(&replica)
             .is_none_or(|heard| heard.room.free_blocks >= bytes / BLOCK_BYTES)
     }
 
-    /// By how much a follower has said that the volume can grow.
+    /// The capacity that a follower has reported for the volume's growth.
     pub(super) fn capacity_bytes(&self, replica: ReplicaId) -> u64 {
         self.heard
             .get(&replica)
@@ -188,7 +188,7 @@ impl FollowerSpace {
 
     /// Blocks that were proposed and that a follower with this last index has not confirmed.
     fn under_way(&self, matched: u64) -> u64 {
-        // Mostly every entry since has payload, so that the next one is found by its distance from the last.
+        // Usually all recent entries have payload, so try the position at that distance from the end first.
         let behind: Option<usize> = self
             .sent
             .back()
@@ -215,14 +215,14 @@ impl FollowerSpace {
         (now.since(since) > KEEPS_UP_WITHIN).then_some(since)
     }
 
-    /// Whether a follower has said that the volume cannot grow.
+    /// Whether a follower has reported that it has no capacity for the volume to grow.
     pub(super) fn is_full(&self, replica: ReplicaId) -> bool {
         self.heard
             .get(&replica)
             .is_some_and(|heard| heard.room.room_blocks == 0)
     }
 
-    /// Whether it has also refused something for that reason.
+    /// Whether a follower has refused an entry or a state transfer for lack of capacity.
     pub(super) fn lacks_capacity(&self, replica: ReplicaId) -> bool {
         self.heard.get(&replica).is_some_and(|heard| heard.room == NO_CAPACITY)
     }
@@ -236,7 +236,7 @@ impl FollowerSpace {
         self.heard.values().any(|heard| heard.is_stuck(now))
     }
 
-    /// The room of a witness for more than it is still to be sent after `mirrored`; `None` if it has not said anything lately.
+    /// A witness's free space, less its unconfirmed entries after `mirrored`; `None` without a recent report.
     pub(super) fn of_witness(&self, replica: ReplicaId, mirrored: u64, heard_since: Timestamp) -> Option<Room> {
         let heard: &Heard = self.heard.get(&replica).filter(|heard| heard.at >= heard_since)?;
         Some(self.left_after(heard.room, heard.matched.max(mirrored)))
@@ -250,13 +250,13 @@ impl FollowerSpace {
         }
     }
 
-    /// The room of a follower that counts; `None` for one that is evicted, stays behind, or has not said anything yet.
+    /// A follower's free space, less its unconfirmed entries; `None` if it is unreachable, lagging, or yet to report.
     pub(super) fn of(&self, replica: ReplicaId, now: Timestamp, away_after: Duration) -> Option<Room> {
         let heard: &Heard = self.counting(replica, now, away_after)?;
         Some(self.left_after(heard.room, heard.matched))
     }
 
-    /// The same as the follower has reported it, without what is under way; `None` also while it is catching up.
+    /// A follower's free space as it has reported it; `None` if it is unreachable, lagging or catching up.
     pub(super) fn reported(&self, replica: ReplicaId, now: Timestamp, away_after: Duration) -> Option<Room> {
         let heard: &Heard = self.counting(replica, now, away_after)?;
         (!heard.is_catching_up).then_some(heard.room)
@@ -269,8 +269,9 @@ impl FollowerSpace {
         (!is_away && self.behind_since(replica, now).is_none()).then_some(heard)
     }
 
-    /// A follower has responded. Its catch-up ends well within what a promotion or a leadership transfer allows, because on a full
-    /// link it would stay as far behind as it is then. One that falls far behind is catching up again.
+    /// Records a follower's response. It counts as caught up only well within the lag that a promotion or leadership
+    /// transfer allows, because on a saturated link that lag would not shrink. One that falls far behind is catching up
+    /// again.
     pub(super) fn note_progress(
         &mut self,
         context: &DiskContext,

@@ -1,7 +1,7 @@
 //! Hibernation: an idle group gets no ticks and sends no heartbeats. Beats between its disks stand in for them (`disk::beats`).
 //!
 //! A leader hibernates once all is applied, and tells its followers. Each does the same, or answers that it is awake. A replica that
-//! wakes or stops says so too, which wakes the others. A follower also wakes when the leader's disk falls silent, and a leader when
+//! wakes or stops says so too, which wakes the others. A follower also wakes when the leader's disk is unreachable, and a leader when
 //! it lacks a quorum of disks. A voter to which there is no link is left out, and a new link wakes the group.
 //!
 //! # Safety does not depend on beats
@@ -19,12 +19,14 @@ use crate::event::{Member, MemberKind};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// Election timeouts for which a vote request keeps a replica awake: until the next one, so that `reach` can mend a partial partition.
+/// Election timeouts for which a vote request keeps a replica awake: until the next request, so that `reach` can
+/// resolve a partial partition.
 const VOTE_TIMEOUTS: u32 = 3;
-/// How often a leader asks the local gateway for reads, which costs a search. It always asks before it hibernates.
+/// The interval in ticks at which a leader checks the local gateway for fast-path reads, which costs a lookup. It
+/// always checks before it hibernates.
 const LOCAL_READ_TICKS: u32 = 8;
 
-/// A leader's follower, or a follower's leader.
+/// A replica that this one hibernates with: a leader's follower, or a follower's leader.
 struct Partner {
     replica: ReplicaId,
     disk: DiskId,
@@ -33,17 +35,19 @@ struct Partner {
     is_witness: bool,
 }
 
-/// See the module.
+/// A replica's state for hibernating: stopping its ticks and Raft heartbeats while the volume is idle.
 #[derive(Default)]
 pub(super) struct Hibernation {
-    /// The last tick that the replica got, while it hibernates.
+    /// While the replica hibernates: the last tick that it got.
     since: Option<u64>,
-    /// For so many ticks it stays awake in any case.
+    /// The idle ticks that remain before the replica may hibernate.
     awake_ticks: u32,
-    /// Each follower has to answer after this for the group to hibernate again: its disk also beats if the replica has stopped.
+    /// When the group last woke. Each follower must respond after this before it hibernates again, because a disk's
+    /// heartbeats continue even if its replica has stopped.
     woke_at: Timestamp,
     partners: Vec<Partner>,
-    /// What the followers' disks had last answered when the leader woke. It counts for liveness until they answer themselves.
+    /// When each follower's disk had last answered a disk heartbeat as the leader woke. It stands in for the follower's
+    /// own response until that arrives.
     answered: Vec<(ReplicaId, Timestamp)>,
     /// The number of the local gateway's last request.
     local_request: u64,
@@ -79,7 +83,7 @@ impl Group {
             .max(ticks.min(context.config.timing.idle_ticks));
     }
 
-    /// Whether a hibernating leader's follower is live.
+    /// Whether a hibernating leader's follower is live, judged by its disk's heartbeats.
     pub(super) fn beats_for(&self, context: &DiskContext, replica: ReplicaId) -> bool {
         let beat: Option<Beat> = self
             .hibernation
@@ -137,7 +141,7 @@ impl Group {
             && self.members.applied().voters.iter().all(has_all)
     }
 
-    /// Whether a leader can do without ticks, given the timely beats of its followers' disks, and which of those are of witnesses.
+    /// Whether a leader can do without ticks, given its followers' recent disk heartbeats (`true`: a witness).
     fn may_lead_idly(&self, context: &DiskContext, beats: &[(Beat, bool)]) -> bool {
         let is_short: bool = context.is_about_to_fill()
             || beats
@@ -148,7 +152,7 @@ impl Group {
             && (!is_short || self.map.points().next().is_none())
     }
 
-    /// Called before each tick, which a leader that hibernates now does not get. `local_request` reveals reads that bypass the group.
+    /// Hibernates an idle leader instead of ticking it. `local_request` reveals reads that bypass the group.
     #[inline]
     pub(crate) fn hibernate_if_idle(&mut self, context: &mut DiskContext, local_request: impl FnOnce() -> Option<u64>) {
         if self
@@ -167,7 +171,7 @@ impl Group {
         }
     }
 
-    /// Hibernates if the beats of the followers' disks allow it, and asks for beats otherwise.
+    /// Hibernates if the followers' disks send heartbeats that allow it, and requests such heartbeats otherwise.
     #[cold]
     fn hibernate_with_followers(&mut self, context: &mut DiskContext) {
         let others: Vec<Member> = self
@@ -231,7 +235,7 @@ impl Group {
         }
     }
 
-    /// Takes another replica's notice, and returns whether this one hibernates with it.
+    /// Handles another replica's notice that it hibernates or has woken. Returns whether this one hibernates with it.
     pub(crate) fn take_notice(&mut self, context: &mut DiskContext, disk: DiskId, notice: Notice) -> bool {
         let Some(sender) = self
             .member(notice.from)
@@ -253,7 +257,7 @@ impl Group {
         self.is_hibernating()
     }
 
-    /// Whether it hibernates, although what it relies on no longer holds.
+    /// Whether the replica hibernates although a condition for that has ended, such as its partners' disk heartbeats.
     pub(crate) fn must_wake(&self, context: &DiskContext) -> bool {
         let partners: &[Partner] = &self.hibernation.partners;
         let may_stay = || match self.is_leader() {
@@ -270,7 +274,7 @@ impl Group {
         self.is_hibernating() && !(partners.iter().all(|own| own.is_current(context)) && may_stay())
     }
 
-    /// Answers to the last heartbeats may arrive after the leader has begun to hibernate.
+    /// Wakes the group for a Raft message, except for a heartbeat response that is merely late.
     pub(super) fn wake_for_message(&mut self, context: &mut DiskContext, wire: &RaftMessage) {
         if matches!(wire.kind, RaftKind::RequestPreVote | RaftKind::RequestVote) {
             self.stay_awake(context, context.config.timing.election_ticks * VOTE_TIMEOUTS);
@@ -280,7 +284,7 @@ impl Group {
         }
     }
 
-    /// The keep-alives and probes of an attached volume wake nobody.
+    /// Wakes the group for a gateway's request, except for the keep-alives and probes of an idle attached volume.
     pub(super) fn wake_for_request(&mut self, context: &mut DiskContext, op: &GatewayOp) {
         if self.is_leader()
             && !matches!(
@@ -318,7 +322,7 @@ impl Group {
             if self.is_leader() {
                 self.adopt_beat(partner.replica, partner.beat(context));
             } else {
-                // No further than the shortest timeout, so that followers that wake together do not campaign together.
+                // Cap it at the shortest timeout, so that followers that wake together do not campaign together.
                 let missed: u64 = context
                     .beats
                     .silence(partner.disk, partner.epoch)
@@ -336,7 +340,8 @@ impl Group {
         }
     }
 
-    /// Takes a beat for what a heartbeat response would have said, except for the lease. So the first write need not wait for one.
+    /// Uses a disk heartbeat in place of the follower's Raft heartbeat response, except for the lease. The first write
+    /// after waking then need not wait for one.
     fn adopt_beat(&mut self, replica: ReplicaId, beat: Option<Beat>) {
         if let Some(progress) = self.node.raft.mut_prs().get_mut(replica.get()) {
             progress.recent_active = beat.is_some();

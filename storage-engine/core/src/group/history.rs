@@ -11,7 +11,8 @@ use cairn_format::standing::Standing;
 use super::ApplyOutcome;
 use crate::map::BlockMap;
 
-/// Whether a revert delays an entry: a new snapshot would be of half a revert, and it needs two existing ones.
+/// Whether an entry must wait for a running revert: a new snapshot would be half reverted, and the revert's target and
+/// undo snapshot must not be deleted.
 pub(super) fn must_wait(header: &EntryHeader, map: &BlockMap, holder: Holder) -> bool {
     holder.revert().is_some_and(|revert| match *header {
         EntryHeader::SnapshotCreate { snapshot } => map.index_of(snapshot).is_none(),

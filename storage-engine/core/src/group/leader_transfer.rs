@@ -6,7 +6,7 @@
 //! | the leader's disk | it hands over to a voter that |
 //! |---|---|
 //! | avoids leading, because its node is about to go offline, or a clone's base is set aside there | does not avoid leading |
-//! | is stalled | is not stalled, and has lately waited at most a third as long |
+//! | is stalled | is not stalled, and has recently waited at most a third as long |
 //! | is slow | does not avoid leading, and is at least ten times as fast |
 //!
 //! Only the rule for a stalled disk applies while a replica leads because a gateway or voter cannot
@@ -35,32 +35,32 @@ use crate::disk::DiskContext;
 use crate::disk::latency::STALLED_AFTER;
 use crate::time::Timestamp;
 
-/// Election time-outs between two attempts to hand over: one that fails holds writes up for one of them.
+/// Election timeouts between two attempts to transfer leadership, since a failed one blocks writes for one timeout.
 const ATTEMPT_PAUSE: u32 = 5;
-/// A stalled disk must have waited so many times as long as its successor.
+/// A stalled leader hands over only if its disk has waited this many times as long as its successor's.
 const WAIT_RATIO: u32 = 3;
-/// A slow disk must take so many times as long as its successor.
+/// A disk counts as slow if its service time is this many times that of another replica's.
 pub(super) const SERVICE_TIME_RATIO: u32 = 10;
 /// No disk with a shorter service time is slow.
 pub(super) const SERVICE_TIME_MIN: Duration = Duration::from_millis(2);
-/// A stalled replica lets so many election time-outs pass before it campaigns.
+/// A replica on a stalled disk lets this many election timeouts pass before it campaigns.
 const CAMPAIGNS_SKIPPED: u32 = 2;
 
-/// What a successor or a new voter may lack: 70 ms at 1 Gbit/s.
+/// The most payload that a new leader or voter may lag by: 70 ms at 1 Gbit/s.
 pub(super) const CLOSE_BYTES_MAX: usize = 8 << 20;
 
-/// What a leader knows of who would take over, since it leads.
+/// What a leader has learnt in its term about which followers could take over.
 #[derive(Default)]
 pub(super) struct Succession {
-    /// Of each that has answered a heartbeat.
+    /// The state of each follower's disk, from its last heartbeat response.
     fitness: BTreeMap<ReplicaId, Fitness>,
     next_attempt: Timestamp,
-    /// Election time-outs that a stalled follower has let pass.
+    /// Election timeouts that a stalled follower has let pass.
     campaigns_skipped: u32,
 }
 
 impl Succession {
-    /// A follower has answered.
+    /// Records the state of a follower's disk from its heartbeat response.
     pub(super) fn heard(&mut self, answer: &RaftMessage) {
         if answer.kind == RaftKind::HeartbeatResponse {
             self.note(answer.from, Fitness::read(answer));
@@ -72,26 +72,26 @@ impl Succession {
         self.fitness.get(&replica).is_some_and(|fitness| fitness.is_stalled)
     }
 
-    /// What a follower has said that an operation takes on its disk; zero if unknown.
+    /// The service time that a follower has reported for its disk; zero if unknown.
     pub(super) fn service_time(&self, replica: ReplicaId) -> Duration {
         self.fitness
             .get(&replica)
             .map_or(Duration::ZERO, |fitness| fitness.service_time)
     }
 
-    /// The longest that an operation has lately waited on a follower's disk; zero if unknown.
+    /// The longest that an operation has recently waited on a follower's disk; zero if unknown.
     pub(super) fn recent_wait(&self, replica: ReplicaId) -> Duration {
         self.fitness
             .get(&replica)
             .map_or(Duration::ZERO, |fitness| fitness.recent_wait)
     }
 
-    /// Whether a follower has said that it would take over.
+    /// Whether a follower has reported that it would accept leadership.
     pub(super) fn is_willing(&self, replica: ReplicaId) -> bool {
         self.fitness.get(&replica).is_some_and(|fitness| !fitness.avoids)
     }
 
-    /// Whether a follower has said that it would not.
+    /// Whether a follower has reported that it avoids leadership.
     pub(super) fn avoids(&self, replica: ReplicaId) -> bool {
         self.fitness.get(&replica).is_some_and(|fitness| fitness.avoids)
     }
@@ -104,7 +104,7 @@ impl Succession {
 impl Group {
     /// Hands leadership to `to`; true if the attempt was started.
     pub(crate) fn transfer(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
-        // A stalled leader applies nothing, and finishes nothing. Neither does a witness.
+        // A stalled leader applies and finishes nothing, and neither does a witness, so they need not be settled.
         let is_settled: bool = self.leads_with_all_applied() && !self.members.is_swapping();
         let must_leave: bool = self.serves_nobody() || context.latency.is_stalled(context.now);
         let may_leave: bool = is_settled || (self.is_leader() && must_leave);
@@ -132,7 +132,7 @@ impl Group {
         true
     }
 
-    /// The best voter to lead next: one that keeps up, if possible one that does not avoid it, and of those the one whose log is furthest.
+    /// The best voter to lead next. It prefers one that keeps up, then a willing one, then the longest log.
     pub(crate) fn successor(&self, context: &DiskContext) -> Option<ReplicaId> {
         self.successor_among(context, |_| true)
     }
@@ -162,18 +162,18 @@ impl Group {
             && (matched + 1..=committed).filter_map(bytes).sum::<usize>() <= CLOSE_BYTES_MAX
     }
 
-    /// Whether a voter would keep leadership, as far as its heartbeats tell.
+    /// Whether a voter would keep leadership rather than hand it back, judged by its heartbeat responses.
     pub(super) fn would_lead(&self, context: &DiskContext, voter: ReplicaId) -> bool {
         let slow: Duration = (context.latency.worst_service_time() * SERVICE_TIME_RATIO).max(SERVICE_TIME_MIN);
         self.is_fit(context, voter, |other| !other.avoids && other.service_time < slow)
     }
 
-    /// Whether a voter is live, and its disk is as asked.
+    /// Whether a voter is live, and its disk's reported state satisfies `is_better`.
     fn is_fit(&self, context: &DiskContext, voter: ReplicaId, is_better: impl Fn(&Fitness) -> bool) -> bool {
         self.is_live(context, voter) && self.succession.fitness.get(&voter).is_some_and(is_better)
     }
 
-    /// Hands over to the best voter whose disk is as asked, unless an attempt was made lately.
+    /// Transfers leadership to the best voter whose disk satisfies `is_better`, unless an attempt was made recently.
     fn hand_over_to(&mut self, context: &mut DiskContext, is_better: impl Fn(&Fitness) -> bool) -> bool {
         let is_due: bool = context.now >= self.succession.next_attempt;
         let successor = self.successor_among(context, |voter| is_due && self.is_fit(context, voter, &is_better));
@@ -190,7 +190,7 @@ impl Group {
         self.hand_over_to(context, |other| !other.avoids);
     }
 
-    /// Time passes: a leader hands over if another disk should lead.
+    /// A leader's tick: transfers leadership if its disk is stalled or slow, or avoids leading.
     pub(super) fn tick_succession(&mut self, context: &mut DiskContext) {
         if !self.is_leader() || self.members.applied().voters.len() == 1 {
             return;
@@ -203,7 +203,7 @@ impl Group {
         if context.latency.is_stalled(context.now) {
             self.leave_stalled_disk(context);
         } else if self.reach.is_pinned(context.now) {
-            // Somebody who does not reach the other replicas would not be served at all.
+            // Keep leading for the sake of a gateway or voter that cannot reach the other replicas.
         } else if context.directives.avoids_leading() || self.shuns_leading() {
             self.hand_over_to_any(context);
         } else if service_time >= SERVICE_TIME_MIN && self.hand_over_to(context, is_faster) {
@@ -214,7 +214,7 @@ impl Group {
 
     fn leave_stalled_disk(&mut self, context: &mut DiskContext) {
         let wait: Duration = context.latency.wait(context.now);
-        // Of a successor's past, no more than a stall counts: it may be a pause of its process.
+        // Cap the successor's recent wait at one stall: a longer one may have been a pause of its process.
         let is_better = |other: &Fitness| wait >= other.recent_wait.min(STALLED_AFTER) * WAIT_RATIO;
         if self.hand_over_to(context, is_better) {
             tracing::warn!(group = %self.spec.group, ?wait, "the disk is stalled: transferring leadership");
@@ -232,13 +232,13 @@ impl Group {
         }
     }
 
-    /// Leads no more, or forgets who does.
+    /// Becomes a follower without a leader, in the same term.
     pub(super) fn step_down(&mut self) {
         let term: u64 = self.term();
         self.node.raft.become_follower(term, INVALID_ID);
     }
 
-    /// Lets the election time-out pass without a campaign, if it ends with this tick and the disk is stalled or the replica abstains.
+    /// Lets the election timeout pass without a campaign, if it ends with this tick and the disk is stalled or the replica abstains.
     /// It forgets its leader at the tick at which a campaign would have, so leases hold.
     pub(super) fn skip_campaign(&mut self, context: &DiskContext) -> bool {
         let raft = &self.node.raft;
@@ -261,9 +261,9 @@ impl Group {
         skips
     }
 
-    /// Whether a follower's message may overtake what is on its way to the disk. A heartbeat response confirms no entry. It promises
-    /// not to vote for a while, which a restart keeps anyway ([`Group::may_vote`]), provided that the replica exists on the disk: it
-    /// does once its present term is durable.
+    /// Whether a follower's message may be sent before its pending log writes are durable. A heartbeat response
+    /// confirms no entry. It only promises not to vote for a while, which a restart honours anyway
+    /// ([`Group::may_vote`]), provided that the replica exists on the disk. It does once its current term is durable.
     pub(super) fn may_answer_at_once(&self, message: &Message) -> bool {
         message.get_msg_type() == MessageType::MsgHeartbeatResponse && message.term == self.persistence.durable_term()
     }

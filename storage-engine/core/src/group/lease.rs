@@ -30,14 +30,14 @@ use crate::time::Timestamp;
 pub(crate) struct Lease {
     term: u64,
     revoked: bool,
-    /// The highest stamp each follower has answered in this term.
+    /// The highest timestamp that each follower has echoed in this term.
     answered: BTreeMap<ReplicaId, Timestamp>,
     /// A voter whose removal waits for fresh answers of the others, and since when.
     probe: Option<(ReplicaId, Timestamp)>,
 }
 
 impl Lease {
-    /// Starts anew for a term that this replica leads.
+    /// Resets the lease for a new term that this replica leads.
     pub(crate) fn begin(&mut self, term: u64) {
         *self = Self {
             term,
@@ -45,7 +45,7 @@ impl Lease {
         };
     }
 
-    /// A follower has answered what was sent at `stamp`.
+    /// Records that a follower has answered the message that was sent at `stamp`.
     pub(crate) fn answered(&mut self, term: u64, from: ReplicaId, stamp: Timestamp) {
         if term == self.term {
             let latest = self.answered.entry(from).or_default();
@@ -53,7 +53,7 @@ impl Lease {
         }
     }
 
-    /// A transfer was asked for: no lease for the rest of the term.
+    /// Revokes the lease for the rest of the term, because a leadership transfer has started.
     pub(crate) fn revoke(&mut self, seeded: Seeded) {
         self.revoked = !mutated!(seeded, LeaseKeptOnTransfer);
     }
@@ -64,13 +64,13 @@ impl Lease {
         self.probe.get_or_insert((leaving, now)).1
     }
 
-    /// The highest stamp that a member has answered in this term.
+    /// The highest timestamp that a member has echoed in this term.
     pub(crate) fn last_answer(&self, term: u64, from: ReplicaId) -> Option<Timestamp> {
         self.answered.get(&from).copied().filter(|_| term == self.term)
     }
 
-    /// Since when a majority of the voters, of whom `others` are all but the leader, is known to follow; `None` while it
-    /// is not. A learner's answers do not count: it is in no majority that could elect another leader.
+    /// The latest timestamp that a quorum has echoed, from which the lease runs; `None` if there is none. `others` are
+    /// all voters but the leader. A learner does not count: it is in no quorum that could elect another leader.
     pub(crate) fn held_since(
         &self,
         term: u64,
@@ -83,7 +83,7 @@ impl Lease {
         let mut answers = others.map(|other| self.answered.get(&other).copied());
         let Some(first) = answers.next() else { return Some(now) };
         let second: Option<Timestamp> = answers.next().flatten();
-        // Of up to two others, one makes the quorum.
+        // With at most two other voters, one answer makes a quorum with the leader.
         let Some(third) = answers.next() else {
             return first.max(second);
         };

@@ -1,5 +1,5 @@
-//! A replica's part in carrying lost blocks: it lists the placeholders that it stores, and supplies blocks to repair them
-//! (`docs/internals/repair.md`).
+//! A replica's handling of lost blocks: it lists the placeholders that it stores for them, and supplies intact copies
+//! to repair them (`docs/internals/repair.md`).
 
 use std::ops::Range;
 
@@ -19,10 +19,10 @@ use crate::event::{GroupSpec, Supplied};
 use crate::map::{LocatedBlock, Missing, Slot};
 use crate::mutation::mutated;
 
-/// What a replica remembers about lost blocks, beside its disk's list.
+/// Whether a replica is only kept as a donor of blocks for repairs.
 #[derive(Default)]
 pub(super) struct Carrying {
-    /// It is no member any more, and only supplies blocks.
+    /// The replica has left its group, and only supplies blocks for repairs.
     is_fenced: bool,
 }
 
@@ -35,13 +35,13 @@ impl Carrying {
         self.is_fenced = false;
     }
 
-    /// Returns whether it was not fenced before.
+    /// Fences the replica. Returns `false` if it already was.
     pub(super) const fn fence(&mut self) -> bool {
         !std::mem::replace(&mut self.is_fenced, true)
     }
 }
 
-/// Lists the placeholders in a part of a state that was received.
+/// Adds the placeholders in a received part of a state transfer to the disk's list of lost blocks.
 pub(super) fn note_received(context: &mut DiskContext, group: GroupId, portion: &Portion, data: &Bytes) {
     if !may_have_placeholder(data) || mutated!(context.seeded, PlaceholderNotListed) {
         return;
@@ -58,7 +58,7 @@ pub(super) fn note_received(context: &mut DiskContext, group: GroupId, portion: 
     }
 }
 
-/// Lists the placeholders in the payload of an entry.
+/// Adds the placeholders in an entry's payload to the disk's list of lost blocks.
 #[cold]
 pub(super) fn note_placeholders(
     context: &mut DiskContext,
@@ -79,14 +79,14 @@ pub(super) fn note_placeholders(
     }
 }
 
-/// Whether a lost block is copied as a placeholder. The meta group has none: a command is whole or useless.
+/// Whether a lost block is replicated as a placeholder. Not in the meta group, where a partial command is useless.
 pub(super) fn copies_placeholders(context: &DiskContext, spec: &GroupSpec) -> bool {
     !spec.is_external() && !mutated!(context.seeded, LossStopsCopies)
 }
 
 impl StoredBlocks<'_> {
-    /// Reads other versions that have the bytes of these listed blocks, which are this volume's or a clone's. A revert or a flattening
-    /// that met a read error has left the snapshot's block intact.
+    /// Reads other local versions of lost blocks that have the same checksum, to repair this volume or a clone of it. A
+    /// revert or a flattening that met a read error may have left the snapshot's block intact.
     pub(super) fn read_twins(
         &self,
         context: &mut DiskContext,
@@ -121,7 +121,7 @@ impl StoredBlocks<'_> {
         }
     }
 
-    /// If a leaf was evicted meanwhile, the next round tries again.
+    /// Repairs a lost block from another local version. If a map leaf was evicted meanwhile, a later retry does.
     pub(super) fn twin_read(&self, context: &mut DiskContext, lba: u64, outcome: &RepairOutcome) {
         if let RepairOutcome::Found(blocks) = outcome {
             let piece = |data: &Bytes| Supplied {
@@ -132,7 +132,7 @@ impl StoredBlocks<'_> {
         }
     }
 
-    /// Repairs the listed blocks whose checksums these bytes match, and returns their number.
+    /// Repairs the lost blocks whose checksums match the supplied data, and returns their number.
     pub(crate) fn supply_lost(&self, context: &mut DiskContext, pieces: &[Supplied]) -> Result<usize, Missing> {
         let group: GroupId = self.spec.group;
         let matching: Vec<(LocatedBlock, Bytes)> = self.map.look(|map| {

@@ -41,7 +41,7 @@ fn raft_type(kind: RaftKind) -> MessageType {
     }
 }
 
-/// The wire form of a message, its entries' payloads still to be filled in. `None` for kinds that never leave.
+/// Converts a raft-rs message to its wire form, without payloads. `None` for kinds that are never sent to peers.
 pub(crate) fn to_wire(group: GroupId, message: &mut Message) -> Option<RaftMessage> {
     let kind = kind_of(message.get_msg_type())?;
     let entries = message
@@ -74,7 +74,7 @@ pub(crate) fn to_wire(group: GroupId, message: &mut Message) -> Option<RaftMessa
     })
 }
 
-/// raft-rs's form of a message: headers only.
+/// Converts a peer's message for raft-rs, which gets entry headers only, and no payload.
 pub(crate) fn from_wire(wire: &RaftMessage) -> Message {
     let mut message = Message::default();
     message.set_msg_type(raft_type(wire.kind));
@@ -97,15 +97,14 @@ pub(crate) fn from_wire(wire: &RaftMessage) -> Message {
     message
 }
 
-/// Entries of one message after joining: what a peer frame's body has room for many times over.
+/// The most entries in one merged append. Their headers fit into a peer frame many times over.
 const JOINED_ENTRIES_MAX: usize = 256;
 
-/// Joins appends to one follower that continue each other, so that what a turn proposed leaves in one message.
+/// Merges consecutive appends to one follower, so that the proposals of one poll leave in one message.
 ///
-/// raft-rs 0.7.0 would do so itself (`batch_append`), but it also joins entries to an *empty* append without comparing
-/// indices. After a follower's next index has gone back the message then names entries from further back than its
-/// `index` says; the follower confirms `index` plus their number, which it does not hold, and the leader counts that
-/// towards a majority.
+/// raft-rs 0.7.0 can do so itself (`batch_append`), but it also adds entries to an *empty* append without comparing
+/// indices. After a follower's next index has gone back, the message then has older entries than its `index` says. The
+/// follower confirms `index` plus their number, which it does not have, and the leader counts that towards a quorum.
 pub(crate) fn join_appends(messages: Vec<Message>) -> Vec<Message> {
     let mut joined: Vec<Message> = Vec::with_capacity(messages.len());
     for mut message in messages {
@@ -152,7 +151,7 @@ pub(super) fn raft_entry(index: u64, term: u64, header: &Bytes) -> Entry {
     entry
 }
 
-/// The header of an entry that raft-rs holds: beside the data if this replica has just proposed a change.
+/// Cairn's header of a raft-rs entry. It is in `data`, or in `context` for a membership change just proposed here.
 pub(super) fn header_of(entry: &Entry) -> &Bytes {
     let is_proposed_change = entry.get_entry_type() == EntryType::EntryConfChangeV2 && !entry.context.is_empty();
     if is_proposed_change {

@@ -75,18 +75,18 @@ pub use storage::BASE;
 pub(crate) use storage::{BASE_ENTRY, GroupLog, Location, LogEntry, membership_of};
 pub use view::ReplicaView;
 
-/// Headers and overhead of one append, in bytes as raft-rs counts them. Its payload decides how it is sent ([`window`]).
+/// The limit on the entry headers of one append, in bytes as raft-rs counts them. [`window`] limits its payload.
 const MESSAGE_HEADER_BYTES_MAX: u64 = 3 << 10;
 /// Appends in flight to one follower, beyond which raft-rs batches entries until it answers.
 const MESSAGES_IN_FLIGHT_MAX: usize = 256;
 /// One replica. Each part owns its state. The methods of `Group` coordinate the parts.
 pub(crate) struct Group {
-    /// As it was created.
+    /// The parameters that the group was created with.
     pub(crate) spec: GroupSpec,
     pub(crate) replica: ReplicaId,
-    /// The sequence of the frame that created it; above all others until that frame is composed.
+    /// The sequence number of the log frame that created the replica; `u64::MAX` until that frame is built.
     pub(crate) created_sequence: u64,
-    /// Payload of kept entries is counted with the segments up to here.
+    /// In the meta group, the last entry whose payload counts as live blocks in the segments' accounting.
     counted_to: u64,
 
     // Raft.
@@ -118,7 +118,7 @@ pub(crate) struct Group {
     pub(crate) attachment: attachment::Attachment,
     admission: admission::Admission,
     reads: read::Reads,
-    /// Writes are held back for a snapshot of several volumes.
+    /// Quiesces writes for a group snapshot.
     write_barrier: write_barrier::WriteBarrier,
     flattening: flatten::Flattening,
     points: points::Points,
@@ -152,7 +152,7 @@ pub(crate) struct Recovered {
     pub(crate) membership: Membership,
     pub(crate) log: GroupLog,
     pub(crate) map: BlockMap,
-    /// The state for which it gave its own up, if it has not reached it.
+    /// If the replica has discarded its state for a transfer: the entry that it has yet to reach.
     pub(crate) floor: Option<EntryId>,
     pub(crate) epoch: Epoch,
     pub(crate) holder: Holder,
@@ -160,26 +160,26 @@ pub(crate) struct Recovered {
     pub(crate) standing: Option<Standing>,
     pub(crate) applied: u64,
     pub(crate) applied_term: u64,
-    /// The last index that the checkpoint at which recovery began had applied; the base without one.
+    /// The applied index in the checkpoint that recovery started from; [`BASE`] without one.
     pub(crate) checkpointed: u64,
-    /// The entry that the log behind that checkpoint begins behind; `None` without one.
+    /// The entry after which that checkpoint starts the Raft log; `None` without a checkpoint.
     pub(crate) begins: Option<EntryId>,
-    /// The sequence of the frame that created it.
+    /// The sequence number of the log frame that created the replica.
     pub(crate) created_sequence: u64,
 }
 
 impl Recovered {
-    /// Whether it is one of the replicas that the group was created with.
+    /// Whether this replica is one of the group's initial members.
     fn is_founder(&self) -> bool {
         self.spec.members.iter().any(|member| member.replica == self.replica)
     }
 
-    /// A replica that has nothing yet.
+    /// A new replica, with an empty log and block map.
     pub(crate) fn empty(spec: GroupSpec, replica: ReplicaId) -> Self {
         let (mut map, membership): (BlockMap, Membership) =
             (BlockMap::new(spec.size_blocks), Membership::of(&spec.members));
         map.set_base(spec.base, 0);
-        // A witness that joins later learns what it is from its first state.
+        // A witness that joins later learns its role from its first state transfer.
         if membership.is_witness(replica) {
             map.set_mirrored(BASE_ENTRY, BASE_ENTRY.index);
         }
@@ -223,7 +223,7 @@ fn raft_config(replica: ReplicaId, applied: u64, context: &DiskContext) -> Confi
         max_inflight_msgs: MESSAGES_IN_FLIGHT_MAX,
         check_quorum: true,
         pre_vote: true,
-        // What a turn proposes is joined in `message::join_appends`; raft-rs's own way loses entries.
+        // `message::join_appends` batches appends instead, because raft-rs's own batching loses entries.
         batch_append: mutated!(context.seeded, EmptyAppendJoined),
         skip_bcast_commit: !mutated!(context.seeded, EmptyAppendJoined),
         ..Config::default()
@@ -231,7 +231,7 @@ fn raft_config(replica: ReplicaId, applied: u64, context: &DiskContext) -> Confi
 }
 
 impl Group {
-    /// Starts a replica from what its log holds.
+    /// Starts a replica from its recovered or empty state.
     pub(crate) fn start(found: Recovered, is_new: bool, context: &DiskContext) -> Result<Self, CommandError> {
         let config: Config = raft_config(found.replica, found.applied, context);
         Ok(Self {
@@ -287,7 +287,7 @@ impl Group {
         self.node.raft.term
     }
 
-    /// Who leads as far as is known here.
+    /// The group's leader, as far as this replica knows.
     pub(crate) fn leader(&self) -> Option<ReplicaId> {
         (self.node.raft.leader_id != 0).then_some(ReplicaId(self.node.raft.leader_id))
     }
@@ -300,12 +300,13 @@ impl Group {
         self.spec.is_external()
     }
 
-    /// A leader that has applied an entry of its own term knows all that was committed before it. It serves once it has been compared.
+    /// Whether this is a leader that may serve: it has applied an entry of its own term, and so all earlier commits,
+    /// and has been compared with its followers.
     fn leads_with_all_applied(&self) -> bool {
         self.is_leader() && self.has_passed_probation() && !self.serves_nobody()
     }
 
-    /// Whether it lacks the content that clients know: it is a witness, or is set aside. As a leader it only hands over.
+    /// Whether the replica must not serve clients, as a witness or a diverged one. If elected, it only hands over.
     fn serves_nobody(&self) -> bool {
         self.map.is_witness() || self.is_itself_set_aside()
     }
@@ -314,7 +315,7 @@ impl Group {
         self.node.raft.lead_transferee.is_some()
     }
 
-    /// Time passes for the group.
+    /// Runs the replica's timers for one Raft tick.
     pub(crate) fn tick(&mut self, context: &mut DiskContext) {
         self.election.count_tick();
         self.expire_reads(context);
@@ -329,7 +330,7 @@ impl Group {
         self.admission.tick_lack(context, self.spec.group);
         self.tick_points(context);
         self.tick_uncommitted(context);
-        // What raft-rs would look for in its log is not there before the record of a new state is durable.
+        // Do not tick raft-rs yet: a campaign would look for entries that are missing until the new state is durable.
         if self.catch_up.is_installing() || self.salvaging.is_persisting() || self.carrying.is_fenced() {
             return;
         }
@@ -339,7 +340,7 @@ impl Group {
         self.tick_election(context);
     }
 
-    /// Whether a tick has left nothing to drive: it follows, or leads with nothing to do. The next heartbeat drives it anyway.
+    /// Whether a tick has left no work: the replica follows, or leads idly. The next heartbeat drives it anyway.
     pub(crate) fn is_quiet(&self) -> bool {
         if self.is_leader() {
             return self.leads_idly();
@@ -377,7 +378,7 @@ impl Group {
         self.witnessing.stop_leading();
     }
 
-    /// The replica is about to be dropped: nobody waits for it any longer.
+    /// Fails all pending requests and releases all reservations, before the replica is dropped.
     pub(crate) fn abandon(&mut self, context: &mut DiskContext) {
         self.wake(context);
         self.salvaging.abandon(context);
@@ -389,7 +390,7 @@ impl Group {
         self.stop_replicating(context);
     }
 
-    /// Gives back what a leader has taken of its disk's windows and memory.
+    /// Releases a former leader's share of the disk's flow-control windows and memory.
     fn stop_replicating(&mut self, context: &mut DiskContext) {
         self.stop_comparing(context);
         self.forget_followers(context, None);
@@ -397,7 +398,7 @@ impl Group {
         self.followers.release_all_retained(context, self.node.mut_store());
     }
 
-    /// Where the volume's blocks are.
+    /// The replica's block map.
     pub(crate) fn map(&self) -> &BlockMap {
         &self.map
     }

@@ -13,22 +13,22 @@ use crate::disk::space::live::LiveBlocks;
 use crate::event::GroupSpec;
 use crate::map::{BlockMap, Content, DiskBlock, LEAF_SLOTS, LeafId, Missing, Piece};
 
-/// Leaves that a search looks at in one turn.
+/// The most map leaves that a search for a segment's live blocks scans in one step.
 const SEARCH_LEAVES: usize = 256;
 
-/// Live blocks on their way that must stay together: one of a volume, all of an entry's payload for the meta group.
+/// Live blocks that garbage collection relocates as a unit: one block of a volume, or a meta group entry's payload.
 pub(crate) struct Moving {
     pub(crate) group: GroupId,
-    /// The volume's block, or the entry's index.
+    /// The block's address in the volume, or in the meta group the entry's index.
     pub(crate) lba: u64,
-    /// The disk's block of the first.
+    /// The disk block at which the data starts before it is moved.
     pub(crate) from: u64,
     pub(crate) crcs: Vec<u32>,
-    /// The index of the entry that wrote them.
+    /// The index of the log entry that wrote the data.
     pub(crate) birth: u64,
-    /// It is lost, and its placeholder is written instead.
+    /// Whether the data is lost, so that a placeholder is written instead.
     pub(crate) is_lost: bool,
-    /// The replica has said so, and not only their frame or chunk.
+    /// Whether the replica's map has confirmed the data as live, and not only the header of its frame or chunk.
     pub(crate) is_from_map: bool,
 }
 
@@ -36,16 +36,16 @@ pub(crate) struct Moving {
 #[derive(Clone, Copy)]
 pub(crate) struct Named {
     pub(crate) group: GroupId,
-    /// The volume's block, or the entry's index.
+    /// The block's address in the volume, or in the meta group the entry's index.
     pub(crate) lba: u64,
     pub(crate) block: u64,
     pub(crate) stamp: Option<Stamp>,
 }
 
-/// What is known of a block without its leaves.
+/// What is known about a block's liveness without loading its map leaves.
 enum Known {
     Garbage,
-    /// It is live, or displaced (`map::patch`).
+    /// The block counts as live, though an unmerged patch may have replaced it (`map::patch`).
     Counted(Stamp),
 }
 
@@ -77,13 +77,13 @@ impl Named {
         }
     }
 
-    /// Whether [`StoredBlocks::if_live`] needs the leaves of its address.
+    /// Whether [`StoredBlocks::if_live`] needs the map leaves of this block's address in memory.
     pub(crate) fn needs_leaves(&self, live: Option<&LiveBlocks>) -> bool {
         self.known(live).is_none()
     }
 
-    /// The block was copied to `new`. Says whether anything named the old place; or the leaves that
-    /// must be here first.
+    /// Points the map to the block's copy at `new`. Returns whether anything referred to the old location. The error
+    /// lists the map leaves to load first.
     pub(super) fn relocate(&self, map: &mut BlockMap, new: u64, live: Option<&LiveBlocks>) -> Result<bool, Missing> {
         let (lba, old, new): (Lba, DiskBlock, DiskBlock) = (Lba(self.lba), DiskBlock(self.block), DiskBlock(new));
         match self.known(live) {
@@ -99,12 +99,12 @@ pub(crate) struct StoredBlocks<'a> {
     pub(super) spec: &'a GroupSpec,
     pub(super) map: &'a BlockMap,
     pub(super) log: &'a GroupLog,
-    /// The last entry whose payload is counted with the segments.
+    /// The last meta group entry whose payload counts as live blocks in the segments' accounting.
     pub(super) counted_to: u64,
 }
 
 impl StoredBlocks<'_> {
-    /// The block, if it is live or may be displaced; the leaves that must be here to know, if some are evicted.
+    /// The block to relocate, if it is or may be live. The error lists the evicted map leaves needed to decide.
     pub(crate) fn if_live(&self, named: &Named, live: Option<&mut LiveBlocks>) -> Result<Option<Moving>, Missing> {
         let Named { group, lba, block, .. } = *named;
         if self.spec.is_external() {
@@ -131,7 +131,7 @@ impl StoredBlocks<'_> {
         }))
     }
 
-    /// The data of the volume as it is in a range of its blocks, in its order; the leaves that must be here to know, if some are evicted.
+    /// The live volume's data blocks in an address range, in order. The error lists the map leaves to load first.
     pub(crate) fn data_in(&self, range: Range<u64>) -> Result<Vec<Moving>, Missing> {
         let range = range.start..range.end.min(self.map.size_blocks());
         if self.spec.is_external() || range.is_empty() {
@@ -145,7 +145,7 @@ impl StoredBlocks<'_> {
         })
     }
 
-    /// The blocks of a piece at an address, one by one.
+    /// Splits an extent of the map that starts at `lba` into single blocks to relocate.
     fn moving(&self, lba: u64, piece: Piece<'_>) -> impl Iterator<Item = Moving> {
         let (group, birth): (GroupId, u64) = (self.spec.group, piece.birth);
         let (first, crcs): (u64, &[u32]) = match piece.content {
@@ -163,7 +163,7 @@ impl StoredBlocks<'_> {
         })
     }
 
-    /// Payloads in a range of the disk of kept entries.
+    /// Calls `found` for each retained meta group entry whose payload lies in this range of the disk.
     pub(crate) fn kept_in(&self, range: &Range<u64>, found: &mut impl FnMut(Moving)) {
         for index in self.log.truncated() + 1..=self.counted_to {
             let place = self.log.get(index).and_then(|entry| entry.location);
@@ -175,7 +175,8 @@ impl StoredBlocks<'_> {
         }
     }
 
-    /// The live blocks in the range of a segment that some leaves name, from one on; where to go on, or the leaves that must be here first.
+    /// Scans some map leaves, starting at `from`, for live blocks in a range of the disk. Returns the leaf to continue
+    /// at. The error lists the evicted leaves to load first.
     pub(crate) fn live_in(
         &self,
         range: &Range<u64>,
@@ -219,7 +220,7 @@ impl StoredBlocks<'_> {
         })
     }
 
-    /// Where peers find the block, or the payload of the entry.
+    /// How to ask peers for a copy of this block, or in the meta group of this entry's payload.
     pub(crate) fn source_of(&self, lba: u64) -> Option<RepairSource> {
         if !self.spec.is_external() {
             return Some(RepairSource::Volume);

@@ -19,11 +19,11 @@ use crate::disk::{DiskContext, HeldEntry, ReadPurpose};
 
 use crate::map::DiskRun;
 
-/// An append that waits for its payload, or behind one that does.
+/// An append that waits for its payload to be read from the disk, or behind another that does.
 struct Held {
     serial: u64,
     message: RaftMessage,
-    /// Payloads that are being read or repaired.
+    /// The number of its entries whose payload is still being read or repaired.
     missing: usize,
 }
 
@@ -54,13 +54,13 @@ pub(super) fn locate_payloads(store: &GroupLog, entries: &mut [PeerEntry]) -> Op
     Some(places)
 }
 
-/// The appends to one follower that have not left yet, in order.
+/// The appends to one follower that wait for disk reads before they can be sent, in order.
 #[derive(Default)]
 pub(super) struct Outbox {
     held: VecDeque<Held>,
 }
 
-/// What came of reading a payload back.
+/// The result of reading an entry's payload back from the log.
 pub(super) enum ReadBack {
     Intact(Bytes),
     Damaged(Loss),
@@ -81,7 +81,7 @@ impl Outbox {
         self.held.clear();
     }
 
-    /// Holds an append, and reads its payloads from these places. Returns the number of reads.
+    /// Queues an append, and reads its payloads from these locations. Returns the number of disk reads.
     pub(super) fn hold(
         &mut self,
         context: &mut DiskContext,
@@ -104,7 +104,7 @@ impl Outbox {
         })
     }
 
-    /// An entry of an append, if that is still held.
+    /// An entry of a queued append; `None` if the append was discarded.
     pub(super) fn entry(&self, entry: HeldEntry) -> Option<&PeerEntry> {
         Some(
             &self
@@ -140,7 +140,7 @@ impl Outbox {
         })
     }
 
-    /// Adds a payload. `None` if its append is no longer held.
+    /// Stores a payload that was read back in its queued append. `None` if the append was discarded.
     pub(super) fn complete(&mut self, entry: HeldEntry, payload: Bytes) -> Option<()> {
         let held: &mut Held = self.held.iter_mut().find(|held| held.serial == entry.serial)?;
         held.message.entries[entry.entry].payload = payload;

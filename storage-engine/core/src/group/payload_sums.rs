@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-/// An answer is too low by less than this.
+/// The granularity of the sums: [`PayloadSums::bytes_after`] is too low by less than this.
 const STEP_BYTES: u64 = 256 << 10;
 
 #[derive(Default)]

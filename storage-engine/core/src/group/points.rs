@@ -4,9 +4,9 @@
 //! any in the last hour, or a multiple of ten minutes in the last day. Few are dropped with each new point, so a clock that is wrong
 //! for a while does not erase the history.
 //!
-//! Points are dropped, oldest first, when a disk of any replica is about to fill, and all at once if the volume cannot grow by one entry.
-//! That is checked at every tick, also for idle volumes, because their points take space from other volumes. On a witness, only the
-//! points of the present outage take space, so only those give way to it.
+//! Points are dropped, oldest first, when a disk of any replica is about to fill, and all at once if the volume cannot
+//! grow by one entry. That is checked at every tick, also for idle volumes, because their points take space from other
+//! volumes. On a witness, only the points of the present outage take space, so only those are dropped for it.
 //!
 //! A drop cannot be undone, so it does not go by the cautious estimates of admission control:
 //! - A volume's share of a disk shrinks with every other volume that writes. So each disk says in its beats whether it is about to fill.
@@ -33,18 +33,18 @@ use crate::time::Timestamp;
 
 const HOUR_S: u64 = 3600;
 
-/// How long the point before a rollout stays.
+/// How long the recovery point from before a rollout is kept, in seconds.
 const ROLLOUT_S: u64 = 7 * 24 * HOUR_S;
 const THINNED_MAX: usize = 3;
-/// How long the loss of a point is reported. The next is due within a minute, so a lasting shortage is reported without a gap.
+/// How long a dropped recovery point is reported. The next is due within a minute, so a lasting shortage leaves no gap.
 const LOSS_REPORTED_FOR: Duration = Duration::from_secs(90);
 
-/// How much the disks of a volume lack space.
+/// How short of space the disks of a volume are.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pressure {
     None,
     AboutToFill,
-    /// The volume's share is less than one entry.
+    /// The volume's share of the free capacity is less than one log entry.
     Full,
 }
 
@@ -59,7 +59,7 @@ impl Pressure {
         }
     }
 
-    /// The greatest pressure on the disk of a data replica that is up to date. The leader's own disk gives it `credit`.
+    /// The greatest space pressure among the up-to-date data replicas. `credit` is the leader's own free space.
     pub(super) fn greatest(
         context: &DiskContext,
         members: &Membership,
@@ -80,7 +80,7 @@ impl Pressure {
     }
 }
 
-/// Those of `points`, which are ordered by time, that are no longer needed.
+/// The recovery points that the retention schedule no longer needs. `points` must be ordered by time.
 fn expired(points: &[Point], now: u64, rollouts: &[Point]) -> Vec<Point> {
     let is_kept = |point: Point| rollouts.contains(&point) && point.unix_s + ROLLOUT_S > now;
     let is_superseded = |pair: &&[Point]| {
@@ -97,7 +97,7 @@ fn expired(points: &[Point], now: u64, rollouts: &[Point]) -> Vec<Point> {
         .collect()
 }
 
-/// Before `point` is taken: the points to drop, and whether it would add nothing to those that stay.
+/// Before `point` is taken: returns the recovery points that have expired, and whether the new one would be redundant.
 pub(super) fn review(map: &BlockMap, point: Point, rollouts: &[Point]) -> (Vec<Point>, bool) {
     let points: Vec<Point> = map.points().collect();
     let dropped: Vec<Point> = expired(&points, point.unix_s, rollouts);
@@ -110,7 +110,8 @@ pub(super) fn review(map: &BlockMap, point: Point, rollouts: &[Point]) -> (Vec<P
     (dropped, is_redundant)
 }
 
-/// The points to drop for space, or for snapshots. Those after `crowding` take space on a witness that is about to fill.
+/// The recovery points to drop for lack of space or of snapshot slots. Those after `crowding` use space on a witness
+/// that is nearly full.
 pub(super) fn surplus(map: &BlockMap, pressure: Pressure, crowding: Option<LogIndex>) -> Vec<Point> {
     // The space of the last dropped point is free only after the merge.
     let is_settled: bool = !map.is_merging();
@@ -127,12 +128,12 @@ pub(super) fn surplus(map: &BlockMap, pressure: Pressure, crowding: Option<LogIn
     dropped
 }
 
-/// What a leader remembers of the points that it has dropped.
+/// What a leader remembers of the recovery points that it has dropped.
 #[derive(Default)]
 pub(super) struct Points {
-    /// The last entry by which it drops one.
+    /// The index of the last entry that drops a recovery point.
     dropped_at: u64,
-    /// Until when it reports that it has dropped or skipped one that the volume should have.
+    /// Until when the leader reports that it has dropped or skipped a recovery point which the volume should have.
     loses_until: Timestamp,
 }
 

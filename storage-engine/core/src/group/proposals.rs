@@ -16,7 +16,7 @@ use crate::pace::throttle::Kind;
 use crate::ring::Ring;
 use crate::time::Timestamp;
 
-/// What a proposal changes, if it is a client's write.
+/// The epoch and block range of a client's write that was proposed.
 #[derive(Clone)]
 pub(super) struct ClientWrite {
     pub(super) epoch: Epoch,
@@ -44,7 +44,7 @@ pub(super) struct Proposal {
     pub(super) write: Option<ClientWrite>,
 }
 
-/// A leader's proposals that somebody waits for, by their indices.
+/// A leader's proposals whose requests await a reply, by log index.
 #[derive(Default)]
 pub(super) struct Proposals {
     waiting: Ring<Proposal>,
@@ -98,7 +98,7 @@ impl Group {
         true
     }
 
-    /// An entry will be committed without some of its blocks. A gateway that still waits for it has them, and is made to write again.
+    /// Fails a write that will commit with lost blocks, so that its gateway, which still has the data, writes it again.
     pub(super) fn withhold_acknowledgement(&mut self, context: &mut DiskContext, index: LogIndex) {
         if self.proposals.get(index.get()).is_some_and(|own| own.write.is_some())
             && let Some(proposal) = self.proposals.take(index.get())
@@ -120,7 +120,7 @@ impl Group {
         }
     }
 
-    /// Proposes an entry for which nobody waits yet; whether raft-rs took it.
+    /// Proposes an entry without registering a waiter for it. Returns whether raft-rs accepted it.
     pub(super) fn append(&mut self, context: &mut DiskContext, header: &EntryHeader, payload: Bytes) -> bool {
         if let Err(error) = self.node.propose(Vec::new(), header.encode().into()) {
             tracing::debug!(group = %self.spec.group, %error, "proposal dropped");
@@ -166,7 +166,7 @@ impl Group {
         }
     }
 
-    /// Emits the replication time of proposals that a majority of followers' answers has just covered.
+    /// Reports the replication latency of the proposals that a quorum has just acknowledged.
     pub(super) fn measure_replication(&mut self, context: &mut DiskContext, from: ReplicaId, index: u64) {
         if index <= self.proposals.measured_to {
             return;
@@ -195,8 +195,8 @@ impl Group {
         }
     }
 
-    /// This replica leads no more: whether its proposals are committed is decided elsewhere. Gateways take a new epoch
-    /// and send again; what commits all the same is either fenced or was first.
+    /// Answers all pending proposals after leadership is lost, since their outcome is unknown. Gateways resend them
+    /// under a new epoch, so an old copy that still commits is either fenced or comes first.
     pub(super) fn abandon_proposals(&mut self, context: &mut DiskContext) {
         self.members.abandon_swap();
         for proposal in std::mem::take(&mut self.proposals.waiting).into_values() {
@@ -207,7 +207,7 @@ impl Group {
         }
     }
 
-    /// The fault of [`mutated`]'s `AcksBeforeMajority`.
+    /// The seeded bug `AcksBeforeMajority`: acknowledges writes that only the leader has.
     pub(super) fn acknowledge_unsafely(&mut self, context: &mut DiskContext, entries: RangeInclusive<u64>) {
         let is_payload = |proposal: &&Proposal| proposal.bytes > 0 && !matches!(proposal.origin, Origin::Command(_));
         for proposal in self.proposals.range(entries).filter(is_payload) {
@@ -215,7 +215,7 @@ impl Group {
         }
     }
 
-    /// Ends what a request waits for when its proposal never reached the log.
+    /// Answers a request or command with `NotLeader`, naming the leader if it is known.
     pub(super) fn refuse_not_leading(&self, context: &mut DiskContext, origin: Origin) {
         if let Origin::Command(id) = origin {
             let leader = self.leader_member().cloned();

@@ -36,28 +36,28 @@ use super::Group;
 use crate::disk::DiskContext;
 use crate::time::Timestamp;
 
-/// Between two probes of a silent voter, and between two requests of a follower for leadership.
+/// The interval between indirect probes of an unreachable voter. It also paces a follower's requests for leadership.
 const PROBE_PAUSE: Duration = Duration::from_secs(1);
-/// Probes that must have been answered. A node that restarts is reached by one peer a little earlier than by another.
+/// Indirect probes that must succeed before leadership moves, since a restarted node reconnects gradually.
 const ANSWERS_MIN: u32 = 4;
-/// The pause after a transfer: the first one, and how often it doubles.
+/// The first backoff after a leadership transfer. It doubles up to `DOUBLINGS_MAX` times.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(10);
 const DOUBLINGS_MAX: u32 = 6;
-/// For so long a replica that leads for somebody's sake does not give way to the volume's user.
+/// How long a replica that leads to bridge a partition refuses to move leadership to the volume's client.
 const PINNED_FOR: Duration = Duration::from_secs(60);
-/// Election time-outs without a quorum of timely answers after which a leader steps down.
+/// Election timeouts without a quorum of timely answers after which a leader steps down.
 const LATE_TIMEOUTS_MAX: u32 = 3;
 
-/// For so long a failed repair counts, and a leader that has stepped down for it does not campaign.
+/// How long a failed repair counts as blocking a follower, and a leader that has stepped down does not campaign.
 const BLOCKED_FOR: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// A replica's state for moving leadership around partial network partitions.
 #[derive(Default)]
 pub(super) struct Reach {
     next_probe: Timestamp,
-    /// Requests for leadership on behalf of a voter, since all voters last answered.
+    /// Followers' requests for leadership on behalf of an unreachable voter, since all voters last answered.
     answers: u32,
-    /// Transfers that this replica has made.
+    /// The recent leadership transfers of this replica, which set the exponent of its backoff.
     transfers: u32,
     next_transfer: Timestamp,
     next_request: Timestamp,
@@ -67,19 +67,19 @@ pub(super) struct Reach {
     /// Until then a lost block counts as keeping a member from catching up.
     blocked_until: Timestamp,
     abstains_until: Timestamp,
-    /// The last entry for which this replica has stepped down.
+    /// The last uncommitted entry for whose lost payload this replica has stepped down.
     left_entry: LogIndex,
     /// The last voter that has answered this replica's probe for a leader that did not reach it, and when.
     probed: Option<(ReplicaId, Timestamp)>,
 }
 
 impl Reach {
-    /// Whether leadership stays here for the sake of somebody who does not reach the others.
+    /// Whether leadership stays here for the sake of a gateway or voter that cannot reach the other replicas.
     pub(super) fn is_pinned(&self, now: Timestamp) -> bool {
         now < self.pinned_until
     }
 
-    /// No reachable peer has a block that a lagging member needs.
+    /// Records that no reachable peer has a block that a lagging member needs.
     pub(super) fn note_blocked(&mut self, now: Timestamp) {
         self.blocked_until = now.after(BLOCKED_FOR);
     }
@@ -88,7 +88,7 @@ impl Reach {
         now < self.abstains_until
     }
 
-    /// A transfer has begun. The pauses start short again after a quiet time.
+    /// Extends the backoff after a leadership transfer. It starts short again after a quiet period.
     fn back_off(&mut self, now: Timestamp) {
         if now >= self.next_transfer.after(TRANSFER_PAUSE * (1 << DOUBLINGS_MAX)) {
             self.transfers = 0;
@@ -97,14 +97,14 @@ impl Reach {
         self.transfers = (self.transfers + 1).min(DOUBLINGS_MAX);
     }
 
-    /// Time in hibernation is no lateness.
+    /// Resets how long the quorum has been late, since time in hibernation does not count.
     pub(super) const fn forget_lateness(&mut self) {
         self.late_since = None;
     }
 }
 
 impl Group {
-    /// A leader cannot get an entry's payload. Steps down if that is uncommitted and the others are a quorum, and returns whether it did.
+    /// Steps down if an uncommitted entry's payload is lost here and the others are a quorum. Returns whether it did.
     /// It does so only once for an entry, because the others may not reach each other.
     pub(super) fn leaves_entry_to_others(&mut self, context: &DiskContext, index: LogIndex) -> bool {
         let others: usize = self.other_voters().filter(|own| self.is_live(context, *own)).count();
@@ -119,7 +119,7 @@ impl Group {
         leaves
     }
 
-    /// Time passes.
+    /// A leader's tick: steps down if its quorum answers too late, and has followers probe unreachable voters.
     pub(super) fn tick_reach(&mut self, context: &mut DiskContext) {
         if !self.is_leader() {
             (self.reach.late_since, self.reach.answers) = (None, 0);
@@ -240,7 +240,8 @@ impl Group {
         }
     }
 
-    /// A witness reaches a gateway and a data voter, and this leader reaches neither.
+    /// Steps down so that leadership can pass through a witness to a data voter, if only the witness reaches both that
+    /// voter and the gateway.
     fn yield_through_witness(&mut self, context: &mut DiskContext, witness: ReplicaId) {
         let is_data = |voter: &ReplicaId| !self.members.applied().is_witness(*voter);
         let has_successor: bool = self

@@ -20,37 +20,37 @@ use crate::mutation::mutated;
 use crate::pace::throttle::Kind;
 use crate::time::Timestamp;
 
-/// A stalled follower takes no more entries once so many batches of a group, or so many bytes of all groups, wait for its disk.
+/// A stalled follower takes no more entries once its disk lags by this many batches of a group, or bytes of all.
 const STALLED_PERSISTS_MAX: usize = 64;
 
 const STALLED_BYTES_MAX: u64 = 4 << 20;
 
-/// Room for the payloads of so many entries is kept from turn to turn.
+/// The capacity of the list of staged payloads that is kept between polls, in entries.
 const STAGED_KEPT: usize = 32;
 
-/// A ready whose records are on their way to the disk.
+/// A raft-rs `Ready` whose log records are not durable yet, with the messages that wait for them.
 struct Persist {
     ticket: Ticket,
     number: u64,
-    /// The replica's term then.
+    /// The replica's term when the `Ready` was taken.
     term: u64,
     since: Timestamp,
-    /// The indices of its entries.
+    /// The indices of the entries that the `Ready` appends.
     entries: Option<RangeInclusive<u64>>,
     messages: Vec<Message>,
 }
 
-/// What raft-rs has accepted, on its way to the disk.
+/// The entries and hard states that raft-rs has accepted, until they are durable.
 #[derive(Default)]
 pub(super) struct Persistence {
-    /// Payloads of entries that raft-rs has taken and that no ready has shown yet.
+    /// The payloads of entries that raft-rs has accepted, until a `Ready` hands those over for writing.
     staged: Vec<(EntryId, Bytes)>,
     persists: VecDeque<Persist>,
     durable_term: u64,
 }
 
 impl Persistence {
-    /// Whether no ready waits for the disk.
+    /// Whether no raft-rs `Ready` waits for the disk.
     pub(super) fn is_idle(&self) -> bool {
         self.persists.is_empty()
     }
@@ -67,13 +67,13 @@ impl Persistence {
 }
 
 impl Group {
-    /// Keeps the payload of an entry, and room for it, until Raft hands the entry over to be written.
+    /// Keeps an entry's payload, and reserves log space for it, until raft-rs hands the entry over for writing.
     pub(super) fn stage(&mut self, context: &mut DiskContext, entry: EntryId, payload: Bytes) {
         context.log.reserve(&payload);
         self.persistence.staged.push((entry, payload));
     }
 
-    /// Gives up what is still staged: Raft had it already, or the replica is dropped.
+    /// Drops the staged payloads and their reservations: raft-rs had their entries already, or the replica is dropped.
     pub(super) fn unstage(&mut self, context: &mut DiskContext) {
         if self.persistence.staged.is_empty() {
             return;
@@ -84,7 +84,7 @@ impl Group {
         self.persistence.staged.shrink_to(STAGED_KEPT);
     }
 
-    /// Takes what has become ready.
+    /// Runs the raft-rs `Ready` loop: writes entries and hard state, sends messages, and applies committed entries.
     pub(crate) fn drive(&mut self, context: &mut DiskContext) {
         if self.applied.has_backlog() {
             self.apply(context, Vec::new());
@@ -114,7 +114,7 @@ impl Group {
             let read_states = ready.take_read_states();
             let committed = ready.take_committed_entries();
             self.node.advance_append_async(ready);
-            // A leader's appends leave before its own frame is even composed (Raft thesis, section 10.2.1).
+            // A leader sends its appends in parallel with its own write (Raft thesis, section 10.2.1).
             if !leader_messages.is_empty() {
                 for message in message::join_appends(leader_messages) {
                     self.send(context, message);
@@ -169,7 +169,7 @@ impl Group {
         self.deliver_external(context);
     }
 
-    /// What may make more ready.
+    /// Runs the steps that may give raft-rs more work, before its `Ready` loop.
     #[inline]
     fn advance_before_ready(&mut self, context: &mut DiskContext) {
         if self.deals_with_witness() {
@@ -187,7 +187,7 @@ impl Group {
         self.admit_delayed_writes(context);
     }
 
-    /// Writes entries to the log; the record of the last one.
+    /// Queues entries for the disk's log. Returns the ticket of the last one's record.
     fn append_entries(&mut self, context: &mut DiskContext, entries: Vec<Entry>) -> Option<Ticket> {
         if entries.is_empty() {
             return None;
@@ -201,7 +201,7 @@ impl Group {
                 .iter()
                 .take_while(|(id, _)| *id < own)
                 .count();
-            // A witness may have been sent the entry whole too, after the elided one.
+            // A witness may also have been sent the entry with payload, after the stub. The stub must not take that.
             let is_own =
                 |id: EntryId| id == own && !(self.map.is_witness() && EntryHeader::is_elided(header_of(&entry)));
             let staged = self.persistence.staged.get_mut(next).filter(|(id, _)| is_own(*id));
@@ -245,8 +245,8 @@ impl Group {
         })
     }
 
-    /// Writes term and vote behind the record that a renewed replica begins with. raft-rs takes them for durable, but they may still have
-    /// been on their way to the disk, so all messages wait for this record.
+    /// Writes the term and vote of a replica that has just discarded its state. raft-rs takes them for durable, but
+    /// their write may still have been pending, so all messages wait for this record.
     pub(crate) fn persist_renewal(&mut self, context: &mut DiskContext) {
         let persist: Persist = Persist {
             ticket: self.push_hard_state(context),
@@ -259,7 +259,7 @@ impl Group {
         self.persistence.persists.push_back(persist);
     }
 
-    /// Queues a ready until its records are durable; at once if it and all before it have none.
+    /// Queues a `Ready` until its records are durable. It completes at once if neither it nor an earlier one has any.
     fn await_persist(&mut self, context: &mut DiskContext, mut persist: Persist) {
         if persist.ticket == Ticket(0) {
             match self.persistence.persists.back() {
@@ -293,7 +293,7 @@ impl Group {
         }
     }
 
-    /// Records up to `ticket` are durable.
+    /// Completes everything that waited for the group's log records up to `ticket`, which are durable.
     pub(crate) fn durable(&mut self, context: &mut DiskContext, ticket: Ticket) {
         self.members.note_durable(ticket);
         while self
@@ -316,7 +316,7 @@ impl Group {
         );
     }
 
-    /// An entry's frame was composed.
+    /// Records an entry's location on the disk, once its log frame is built.
     pub(crate) fn place(&mut self, index: LogIndex, term: Term, location: Location) {
         let (index, term) = (index.get(), term.get());
         if !self.uncommitted.is_copy(self.node.store(), index, term, location) {
@@ -324,7 +324,7 @@ impl Group {
         }
     }
 
-    /// The state machine outside holds everything up to `applied`.
+    /// Starts delivering committed commands to the external state machine, which has applied up to `applied`.
     pub(crate) fn start_apply(&mut self, context: &mut DiskContext, applied: LogIndex) {
         self.external.start(applied);
         self.deliver_external(context);
@@ -337,8 +337,8 @@ impl Group {
         }
     }
 
-    /// Time passes: uncommitted entries are written anew if the log has grown behind them. A leader soon commits what it has, or leads
-    /// no more.
+    /// Rewrites a follower's old uncommitted entries if they block truncation of the disk's log. A leader need not: it
+    /// soon commits them, or loses leadership.
     pub(super) fn tick_uncommitted(&mut self, context: &mut DiskContext) {
         if self.uncommitted.may_begin(context.now)
             && !self.is_leader()

@@ -16,7 +16,7 @@ use crate::event::DiskFault;
 use crate::map::Slot;
 
 impl Group {
-    /// Asks the other voters for what this disk has lost: whether nobody has it any more does not depend on a learner.
+    /// Asks the other voters for intact copies of corrupt blocks. Learners do not decide whether a block is lost.
     pub(crate) fn find_lost(&self, context: &mut DiskContext, loss: &Loss, consumer: Consumer) {
         let mut voters: Vec<ReplicaId> = self.other_voters().collect();
         voters.sort_by_key(|voter| self.members.applied().is_witness(*voter));
@@ -24,7 +24,7 @@ impl Group {
         context.repair(loss, peers, consumer);
     }
 
-    /// A repair has ended.
+    /// Passes the outcome of a block repair to the part of the replica that waits for it.
     pub(crate) fn repaired(&mut self, context: &mut DiskContext, consumer: Consumer, outcome: RepairOutcome) {
         if matches!(consumer, Consumer::Outbox(_) | Consumer::CatchUp(_)) && !matches!(outcome, RepairOutcome::Found(_))
         {
@@ -47,7 +47,8 @@ impl Group {
         }
     }
 
-    /// A peer asks for blocks. Only a member is answered, except by a fenced replica, which does not know the new members.
+    /// Serves a peer's request for blocks to repair. Only members are answered, except by a fenced replica, which does
+    /// not know the new members.
     pub(crate) fn answer_repair(&self, context: &mut DiskContext, from: DiskId, request: RepairRequest) {
         if self.members.replica_on(from).is_none() && !self.carrying.is_fenced() {
             tracing::debug!(group = %self.spec.group, %from, "a stranger asks for blocks");
@@ -71,8 +72,7 @@ impl Group {
     }
 
     fn place_in_volume(&self, context: &DiskContext, wanted: &WantedBlock) -> LostBlock {
-        // It may be a snapshot's, and here or there it may have moved from the head to a delta already: a block with these
-        // bytes is as good as any other.
+        // Search the live volume and all snapshots: any block at this address with the right checksum will do.
         let matching = self.map.slots_at(Lba(wanted.at)).filter_map(|slot| match slot {
             Slot::Data { block, crc } if crc == wanted.crc => Some(block.0),
             _ => None,
@@ -85,7 +85,7 @@ impl Group {
         best.map_or(none, LostBlock::Disk)
     }
 
-    /// The first applied command of the meta group from an index on, with the place and the checksums of its payload.
+    /// The meta group's first applied command from the index `first` on, with its payload's location and checksums.
     pub(crate) fn command_from(&self, first: u64) -> Option<(u64, RepairSource, u64, Vec<u32>)> {
         let store = self.node.store();
         let applied = first.max(store.truncated() + 1)..=self.applied.index() * u64::from(self.is_external());

@@ -23,11 +23,11 @@ use crate::mutation::mutated;
 /// Blocks of one status request, so that its answer and the time it takes are bounded: 32 GiB.
 pub(crate) const STATUS_BLOCKS_MAX: u64 = 1 << 23;
 
-/// A request to hand leadership to this replica is a gateway's probe.
+/// The target of a leadership transfer request that is really a gateway's liveness probe.
 pub(crate) const PROBE: ReplicaId = ReplicaId(0);
 
 impl Group {
-    /// Tells a gateway that knows the members of `revision` of newer ones.
+    /// Sends the current voters to a gateway whose membership `revision` is out of date.
     pub(crate) fn tell_members(&self, context: &mut DiskContext, origin: Origin, revision: LogIndex) {
         if revision < self.members.applied().revision {
             let members = GatewayResult::Members {
@@ -38,12 +38,12 @@ impl Group {
         }
     }
 
-    /// Serves a gateway's request, which is of a client's connection if that says when it was `opened`.
+    /// Serves a gateway's request. `opened` is when the client's connection was opened, if that is to be checked.
     pub(crate) fn request(&mut self, context: &mut DiskContext, origin: Origin, opened: Option<Opened>, op: GatewayOp) {
         self.wake_for_request(context, &op);
         if let Some(refusal) = self.refuse_request(opened, &op) {
-            // Only a leader's word counts: the volume may have grown in a part of the log that is not applied here. Even a
-            // leader may not have heard of that; its gateway asks again if it knows of a larger size.
+            // Only a leader may refuse a range: the volume may have been expanded by entries not applied here. Even a
+            // leader may be behind on that, so the gateway retries if it knows a larger size.
             if matches!(refusal, GatewayResult::Failed(BlockError::OutOfRange { .. })) && !self.is_leader() {
                 return self.refuse_not_leading(context, origin);
             }
@@ -125,7 +125,7 @@ impl Group {
             GatewayOp::KeepAlive { .. } => {}
             GatewayOp::TransferLeader { to } => self.prefer(context, origin, to),
             GatewayOp::Consult { snapshot } => self.query(context, origin, Query::Account(snapshot)),
-            // Only a leader that has applied all knows the holder that rules.
+            // Only a leader that has applied all earlier commits knows the current holder.
             GatewayOp::Attach { .. } if !self.leads_with_all_applied() => {
                 context.reply(group, origin, GatewayResult::Retry);
             }
@@ -151,7 +151,8 @@ impl Group {
         }
     }
 
-    /// A read's connection is checked later, with the map that answers it.
+    /// Refuses a request that is out of range, or from a stale connection. For a read, the connection is checked later,
+    /// together with the map lookup.
     #[inline]
     fn refuse_request(&self, opened: Option<Opened>, op: &GatewayOp) -> Option<GatewayResult> {
         match (self.check_range(op), op) {
@@ -161,7 +162,7 @@ impl Group {
         }
     }
 
-    /// Why a leader does not propose a connection's write or attachment, if so ([`super::standing`]).
+    /// Refuses a write or attach whose connection predates a deletion or rewrite of the volume ([`super::standing`]).
     #[inline]
     fn refuse_connection(&self, opened: Option<Opened>) -> Option<GatewayResult> {
         if opened.is_none() || !self.is_leader() {
@@ -187,12 +188,12 @@ impl Group {
                 .members
                 .is_quorum_congested(context, self.replica, |voter| self.is_live(context, voter))
         {
-            // The gateway cannot see those links.
+            // The gateway cannot see that the links to the quorum are congested. `Retry` tells it not to fail over.
             return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
         // A gateway knows whether its own disk should lead, but not whether another one in its zone should.
         let is_own_disk: bool = matches!(origin, Origin::Peer(disk, _) if self.address(to) == Some(disk));
-        // Nor does it know whether its disk can read a clone's base.
+        // Nor does the gateway know whether its disk can read a clone's base.
         let lacks_base: bool = self.map.base().is_some() && self.succession.avoids(to);
         let is_able: bool = (is_own_disk && !lacks_base) || self.would_lead(context, to);
         let may_attract: bool = self.attachment.may_attract_leader(context, origin, self.member(to));
@@ -234,7 +235,7 @@ impl Group {
             | GatewayOp::TransferLeader { .. } => return Ok(()),
         };
         let size_blocks = match op {
-            // A snapshot has a size of its own, which whoever reads it checks.
+            // A snapshot has its own size, which is checked when it is read.
             GatewayOp::Read { snapshot: Some(_), .. } | GatewayOp::Status { snapshot: Some(_), .. } => LBA_END_MAX,
             _ => self.map.size_blocks(),
         };
@@ -255,7 +256,7 @@ impl Group {
             return;
         }
         if epoch < self.attachment.epoch() && !mutated!(context.seeded, EpochUnchecked) {
-            // Epochs only rise: it would be refused when applied.
+            // Epochs only rise, so the write would be fenced when it is applied.
             return context.reply(self.spec.group, origin, GatewayResult::Failed(self.attachment.fenced()));
         }
         if self.write_barrier.token(self.term(), context.now).is_some() && !mutated!(context.seeded, HoldForgotten) {
@@ -295,8 +296,8 @@ impl Group {
         self.propose(context, origin, header, payload);
     }
 
-    /// Makes the volume larger. Requests are held to what is *applied*: an entry for a block beyond the old end follows the
-    /// entry that moved the end in every log that holds it, so that no replica can meet it first.
+    /// Expands the volume. Requests are checked against the *applied* size, so in every log a write beyond the old end
+    /// follows the resize.
     pub(crate) fn resize(&mut self, context: &mut DiskContext, id: CommandId, size_blocks: u64) {
         let origin = Origin::Command(id);
         if !self.may_propose(context, origin) {
@@ -313,7 +314,7 @@ impl Group {
         self.propose(context, origin, &EntryHeader::Resize { size_blocks }, Bytes::new());
     }
 
-    /// Serves the worker of a lazy restore ([`restore`]). Of a volume that is fully restored all steps are done at once.
+    /// Serves the worker of a lazy restore ([`restore`]). For a fully restored volume, every step succeeds at once.
     pub(crate) fn restore(&mut self, context: &mut DiskContext, id: CommandId, step: RestoreStep) {
         let (origin, group) = (Origin::Command(id), self.spec.group);
         if !self.may_propose(context, origin) {
@@ -369,7 +370,8 @@ impl Group {
         }
     }
 
-    /// A standby's placeholders are writes of its holder, and are fenced with it. Returns the answer, unless it comes with the entry.
+    /// Writes placeholders for lost blocks to a standby volume, as writes of its holder, so that fencing applies.
+    /// Returns the reply, or `None` if that follows when the entry is applied.
     fn supply_standby(
         &mut self,
         context: &mut DiskContext,
@@ -389,7 +391,7 @@ impl Group {
         None
     }
 
-    /// Proposes restored blocks. Returns the answer, unless it comes with the last entry.
+    /// Proposes restored blocks. Returns the reply, or `None` if that follows when the last entry is applied.
     fn supply(&mut self, context: &mut DiskContext, origin: Origin, supply: &Supply<'_>) -> Option<GatewayResult> {
         if !self.leads_with_all_applied()
             || supply.is_about_to_change(&self.node.raft.raft_log, self.applied.index())

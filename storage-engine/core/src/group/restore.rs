@@ -41,23 +41,23 @@ use crate::event::{CHUNK_BLOCKS, Supplied};
 use crate::map::{BlockMap, MapRun, Missing};
 use crate::time::Timestamp;
 
-/// Chunks that are noted, and told to the worker at once: 8 MiB. Those who need others ask again anyway.
+/// The most chunks that are queued for the restore worker at once: 8 MiB. Readers of others retry anyway.
 const WANTED_MAX: usize = 32;
-/// After so long the worker is asked for a lost chunk again: somebody may have put its object back.
+/// After this long, a chunk that the backup has lost is requested again, since its object may have been put back.
 const LOST_TIME: Duration = Duration::from_secs(5);
 
-/// What a leader knows of its readers. A new one learns it anew.
+/// The backup chunks that a leader's readers wait for during a lazy restore. A new leader learns them from retries.
 #[derive(Default)]
 pub(super) struct Demand {
     wanted: Vec<u64>,
-    /// Those that the worker was last told.
+    /// The chunks that the restore worker was last asked to fetch.
     asked: Vec<u64>,
-    /// With the time until which reads fail.
+    /// The chunks that the backup has lost, each with the time until which reads of it fail.
     lost: BTreeMap<u64, Timestamp>,
 }
 
 impl Demand {
-    /// Whether a reader waits for any of these.
+    /// Whether a reader waits for any of these restored blocks.
     pub(super) fn awaits(&self, pieces: &[Supplied]) -> bool {
         self.wanted.iter().chain(&self.asked).any(|chunk| {
             let blocks: Range<u64> = chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
@@ -69,7 +69,7 @@ impl Demand {
 
     /// The chunks that the worker is to fetch first.
     pub(super) fn take_wanted(&mut self, map: &BlockMap) -> Vec<u64> {
-        // Readers have asked again while a chunk was on its way.
+        // Skip chunks that have arrived since a retrying reader asked for them.
         let is_missing = |chunk: &u64| {
             let blocks: Range<u64> = chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
             map.look(|map| !missing(map, &blocks).is_empty()).unwrap_or(true)
@@ -81,13 +81,13 @@ impl Demand {
         wanted
     }
 
-    /// The worker cannot fetch a chunk.
+    /// Records that the restore worker cannot fetch a chunk, so that reads of it fail for a while.
     pub(super) fn note_lost(&mut self, now: Timestamp, chunk: u64) {
         self.lost.retain(|_, until| now < *until);
         self.lost.insert(chunk, now.after(LOST_TIME));
     }
 
-    /// What a reader is told who would get this, if any of it is missing.
+    /// Queues a read's unrestored chunks, and returns its reply: a retry, or an error if the backup has lost them.
     pub(super) fn refuse(&mut self, found: &[Shown<'_>], now: Timestamp) -> Option<GatewayResult> {
         let mut refusal: Option<GatewayResult> = None;
         for shown in found
@@ -112,7 +112,7 @@ impl Demand {
     }
 }
 
-/// Which of these blocks are missing.
+/// The ranges of `blocks` that are neither restored nor written yet.
 fn missing(map: &BlockMap, blocks: &Range<u64>) -> Vec<Range<u64>> {
     let shown: Range<u64> = map.base_range();
     let (start, end): (u64, u64) = (blocks.start.max(shown.start), blocks.end.min(shown.end));
@@ -132,15 +132,15 @@ pub(super) fn completion(map: &BlockMap, below: Lba) -> Option<EntryHeader> {
     (skip > 0).then_some(EntryHeader::Fill { lba, skip, block_crcs })
 }
 
-/// Valid pieces in ascending order, which a leader is to write.
+/// Validated pieces of a backup, in ascending order, which the leader is to write to the volume.
 pub(super) struct Supply<'a> {
     pieces: Cow<'a, [Supplied]>,
-    /// The checksums under which a payload is stored.
+    /// Computes the block checksums that a payload is stored with.
     crcs: fn(&[u8]) -> Vec<u32>,
 }
 
 impl<'a> Supply<'a> {
-    /// What a worker has fetched.
+    /// Validates the pieces that a restore worker has fetched.
     pub(super) fn of(pieces: &'a [Supplied]) -> Result<Self, BlockError> {
         let is_sound = |Supplied { blocks, data }: &Supplied| {
             let count: u64 = blocks.end.saturating_sub(blocks.start);
@@ -173,7 +173,7 @@ impl<'a> Supply<'a> {
         })
     }
 
-    /// Only the blocks that are missing in the map.
+    /// Reduces the pieces to the blocks that are neither restored nor written yet.
     pub(super) fn missing_in(self, map: &BlockMap) -> Result<Self, Missing> {
         let parts =
             |piece: &Supplied| Vec::from_iter(missing(map, &piece.blocks).into_iter().map(|own| piece.part(own)));

@@ -22,40 +22,40 @@ use crate::disk::pager::Unseen;
 use crate::map::{BlockMap, ChangedRows, Missing, View};
 use crate::time::Timestamp;
 
-/// Leaves that one step compares.
+/// The most map leaves that one step of a revert compares with its target.
 const LEAVES_MAX: usize = 8;
-/// So many entries, or blocks, are being read or wait to be proposed; as many again may be uncommitted.
+/// The most entries, and blocks, that a revert reads ahead of proposing them. As many again may be unapplied.
 const ENTRIES_MAX: usize = 64;
 const BLOCKS_MAX: u64 = 4 * ENTRY_BLOCKS_MAX as u64;
-/// After a read has failed, or while a disk is full.
+/// The pause of a revert after a read has failed, or while a disk is full.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// What one leader has done under one epoch.
+/// A leader's progress in one revert, within one term and attachment epoch.
 #[derive(Default)]
 pub(super) struct Reverting {
-    /// The term and the epoch.
+    /// The Raft term and the attachment epoch that this progress belongs to.
     attempt: (u64, Epoch),
     /// Everything before this block is proposed, ready or being read.
     next: u64,
     reading: usize,
-    /// Of what is being read or ready.
+    /// The data blocks that are being read, or wait to be proposed.
     blocks: u64,
     ready: VecDeque<(EntryHeader, Bytes)>,
-    /// The index and the blocks of each entry that may not be applied yet.
+    /// The index and the number of blocks of each proposed entry that may not be applied yet.
     proposed: VecDeque<(u64, u64)>,
     is_ending: bool,
     not_before: Timestamp,
     obstacle: Option<&'static str>,
 }
 
-/// Adjacent blocks of the target that are being read.
+/// Adjacent blocks of the revert's target snapshot that are being read, to be written back to the volume.
 pub(super) struct WriteBack {
     attempt: (u64, Epoch),
     lba: Lba,
     crcs: Vec<u32>,
 }
 
-/// The data of a row of the target, and where it is to be written.
+/// A range that a revert writes back, and the locations of its data in the target snapshot.
 pub(super) type RowRead = (WriteBack, Vec<Shown<'static>>);
 
 impl Reverting {
@@ -71,7 +71,7 @@ impl Reverting {
         self.attempt == attempt
     }
 
-    /// How far it has come, and what holds it up.
+    /// The block that the revert has reached, and why it is blocked, if it is.
     pub(super) const fn progress(&self) -> (Lba, Option<&'static str>) {
         (Lba(self.next), self.obstacle)
     }
@@ -80,7 +80,7 @@ impl Reverting {
         !self.is_ending && now >= self.not_before
     }
 
-    /// If all is written back, has `detach` propose the last entry. That returns whether it could.
+    /// Once everything is written back, calls `detach`, which proposes the last entry and returns whether it could.
     pub(super) fn end_if_written(&mut self, size_blocks: u64, detach: impl FnOnce() -> bool) {
         if self.next == size_blocks && self.reading == 0 && self.ready.is_empty() {
             self.is_ending = detach();
@@ -95,7 +95,7 @@ impl Reverting {
         self.ready.front().filter(|_| has_room)
     }
 
-    /// That entry was proposed at `index`.
+    /// Records that the entry from [`Self::next_entry`] was proposed at `index`.
     pub(super) fn note_proposed(&mut self, index: u64) {
         if let Some((header, _)) = self.ready.pop_front() {
             let blocks: u64 = header.payload_blocks().into();
@@ -104,7 +104,7 @@ impl Reverting {
         }
     }
 
-    /// That entry was not admitted.
+    /// Records that the entry from [`Self::next_entry`] was refused, and pauses if a disk is full.
     pub(super) fn note_refusal(&mut self, now: Timestamp, refusal: &GatewayResult) {
         if *refusal == GatewayResult::Failed(BlockError::NoSpace) {
             (self.obstacle, self.not_before) = (Some("a disk of the volume is full"), now.after(PAUSE));
@@ -145,7 +145,7 @@ impl Reverting {
         Ok(found.into_iter().filter_map(|row| self.write_back(row)).collect())
     }
 
-    /// A row of a difference is all data, which has to be read, or all zeros, which are ready at once.
+    /// Queues a differing range. Zeros of the target are ready at once. For data, returns what to read.
     fn write_back(&mut self, row: Vec<Shown<'static>>) -> Option<RowRead> {
         let (attempt, mut crcs): ((u64, Epoch), Vec<u32>) = (self.attempt, Vec::new());
         for shown in &row {
@@ -172,7 +172,7 @@ impl Reverting {
         Some((WriteBack { attempt, lba, crcs }, row))
     }
 
-    /// Blocks of the target have been read.
+    /// Queues the write of blocks that were read from the target snapshot, or schedules a retry if the read failed.
     pub(super) fn take_read(&mut self, now: Timestamp, write: WriteBack, pieces: &[BlockPiece], has_failed: bool) {
         let WriteBack { attempt, lba, crcs } = write;
         if attempt != self.attempt {

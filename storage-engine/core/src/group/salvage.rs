@@ -31,10 +31,10 @@ use crate::disk::DiskContext;
 use crate::event::{CommandError, CommandId, GroupSpec};
 use crate::mutation::mutated;
 
-/// Who sends the entry, as far as raft-rs knows: no replica has this id, so the answer goes nowhere.
+/// The fake sender of the append with the salvage entry. No replica has this id, so the response goes nowhere.
 const NOBODY: ReplicaId = ReplicaId(u64::MAX);
 
-/// What decides whether a replica may go on alone.
+/// The facts that decide whether a replica can be the sole survivor of a salvage.
 pub(super) struct Survivor<'a> {
     pub(super) spec: &'a GroupSpec,
     pub(super) replica: ReplicaId,
@@ -46,9 +46,9 @@ pub(super) struct Survivor<'a> {
 /// The commands whose salvages are in progress.
 #[derive(Default)]
 pub(super) struct Salvaging {
-    /// Its entry is on its way to the disk.
+    /// The salvage command whose log entry is being written.
     persisting: Option<CommandId>,
-    /// It waits for the rollback of a transfer.
+    /// The salvage command that waits for a state transfer to be rolled back.
     waiting: Option<CommandId>,
 }
 
@@ -61,14 +61,14 @@ impl Salvaging {
         self.persisting.is_none() && self.waiting.is_none()
     }
 
-    /// The replica is dropped, and its entry may or may not become durable.
+    /// Fails a salvage as uncertain, because the replica is dropped while its entry may yet become durable.
     pub(super) fn abandon(&mut self, context: &mut DiskContext) {
         if let Some(id) = self.persisting.take() {
             context.end_command(id, Err(CommandError::Uncertain));
         }
     }
 
-    /// Takes the command `id`. Returns why this replica cannot be the survivor, if so.
+    /// Returns why this replica cannot be the salvage's survivor, if so. Ends an earlier wait of the command `id`.
     pub(super) fn refuse(
         &mut self,
         context: &DiskContext,
@@ -134,14 +134,14 @@ impl Salvaging {
         message
     }
 
-    /// The command whose entry is applied by now.
+    /// Takes the salvage command, once its entry is applied.
     pub(super) fn take_finished(&mut self, log: &RaftLog<GroupLog>, applied: u64) -> Option<CommandId> {
         self.persisting.take_if(|_| applied == log.last_index())
     }
 }
 
-/// Commits a salvage's entry, and all before it, if it is durable. A checkpoint would keep what is applied any earlier, also if a crash
-/// took the entry.
+/// Commits the salvage entry, and all before it, once it is durable. If it were applied earlier, a checkpoint could
+/// keep its effect although a crash lost the entry.
 #[cold]
 pub(super) fn commit_if_durable(log: &mut RaftLog<GroupLog>) {
     if log.persisted == log.last_index() {

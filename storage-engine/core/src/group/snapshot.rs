@@ -41,18 +41,18 @@ use crate::map::{Maps, Missing};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// Snapshots of one volume. Each costs a look while what it keeps is read, and some memory; and all of them must fit the
-/// state that is given to a replica which is behind the log, those included that were asked for at the same time. Should there
-/// ever be more, no state is given until some are deleted.
+/// The most snapshots of one volume. Each costs some memory, and a lookup when its blocks are read. All must also fit
+/// into the metadata of a state transfer, including concurrently requested ones. If there ever are more, no transfer
+/// starts until some are deleted.
 pub const SNAPSHOTS_MAX: usize = cairn_api::history::SNAPSHOTS_MAX;
 const _: () = assert!(SNAPSHOTS_MAX + 20 <= cairn_format::volume_state::STATE_SNAPSHOTS_MAX);
 
-/// The answer to a request for a snapshot whose number is spent.
+/// The error for a request to create a snapshot whose id has been used or passed over.
 pub(super) const SPENT: BlockError =
     BlockError::Invalid("the number of the snapshot is spent: it, or a later one, was made and deleted before");
 
 impl Group {
-    /// Makes a snapshot; replies with the index that made it.
+    /// Creates a snapshot, and replies with the log index of its entry.
     pub(crate) fn create_snapshot(&mut self, context: &mut DiskContext, id: CommandId, snapshot: SnapshotId) {
         let origin = Origin::Command(id);
         if let Some(problem) = self.refuse_snapshot(snapshot) {
@@ -78,13 +78,13 @@ impl Group {
         }
         let count = self.map.named_snapshot_count();
         let is_new = self.map.snapshot(snapshot).is_none();
-        // The catalogue gives the place beyond the limit only to the snapshot that keeps the versions of replicas that differ.
+        // One more than the limit is allowed: the catalogue uses it to preserve the versions of diverged replicas.
         (is_new && count > SNAPSHOTS_MAX).then(|| {
             format!("the volume of group {group} has {count} snapshots, the most there can be: delete some first")
         })
     }
 
-    /// Deletes a snapshot; gone already is gone.
+    /// Deletes a snapshot. Idempotent.
     pub(crate) fn delete_snapshot(&mut self, context: &mut DiskContext, id: CommandId, snapshot: SnapshotId) {
         let origin = Origin::Command(id);
         if !self.may_propose(context, origin) {
@@ -104,12 +104,13 @@ impl Group {
         self.propose(context, Origin::Command(id), header, Bytes::new());
     }
 
-    /// Whether a deleted snapshot is still to be merged away, a transfer has a step to take, or a witness has slots to free.
+    /// Whether the map has background work: a deleted snapshot to merge, a state transfer, or a witness's cleanup.
     pub(crate) fn is_merging(&self) -> bool {
         self.map.is_merging() || self.catch_up.has_transfer_step(&self.map) || self.map.is_freeing_mirrored()
     }
 
-    /// Merges a little of what was received, or else of what was deleted; whether there is more. `None` if it has to wait for leaves.
+    /// Does a bounded step of the map's background work, state transfers first. Returns whether there is more, or
+    /// `None` if it waits for evicted leaves.
     pub(crate) fn merge_step(&mut self, context: &mut DiskContext, slots_max: u64) -> Option<bool> {
         if self.map.is_merging() {
             context.ledger.note_merge(context.now);
@@ -134,7 +135,8 @@ impl Group {
         Some(self.is_merging())
     }
 
-    /// Serves [`crate::event::Command::Changes`]. Only a leader that is sure to lead looks at a clone's base ([`crate::disk::base`]).
+    /// Serves [`crate::event::Command::Changes`]. Only a leader with a lease reads a clone's base
+    /// ([`crate::disk::base`]).
     pub(crate) fn changes(
         &self,
         context: &DiskContext,
@@ -162,7 +164,8 @@ impl Group {
         Err(Unseen::Refused(CommandError::NotLeader { leader }))
     }
 
-    /// Serves the coordinator of a snapshot of several volumes ([`super::write_barrier`]).
+    /// Serves a step of a group snapshot: quiesces writes, takes the snapshot, or resumes them
+    /// ([`super::write_barrier`]).
     pub(crate) fn step_barrier(&mut self, context: &mut DiskContext, id: CommandId, request: BarrierRequest) {
         let BarrierRequest { token, step, .. } = request;
         let (term, now): (u64, Timestamp) = (self.term(), context.now);
@@ -239,7 +242,7 @@ impl Group {
         self.propose(context, Origin::Command(id), &header, Bytes::new());
     }
 
-    /// How much the data replicas lack space, and the index after which snapshots crowd a witness.
+    /// The data replicas' space pressure, and the index after which snapshots use a nearly full witness's space.
     fn pressure(&self, context: &DiskContext) -> (Pressure, Option<LogIndex>) {
         let (space, credit) = (&self.follower_space, self.space_credit(context));
         (
@@ -248,7 +251,7 @@ impl Group {
         )
     }
 
-    /// Drops points for space, or for snapshots.
+    /// Drops recovery points if the disks are short of space, or the volume has too many snapshots.
     pub(super) fn tick_points(&mut self, context: &mut DiskContext) {
         if self.map.snapshot_count() == 0 || !self.is_leader() || self.map.points().next().is_none() {
             return;
@@ -353,7 +356,7 @@ impl Group {
     }
 }
 
-/// The snapshot is there, made by the entry at `at`.
+/// Replies that the snapshot exists, and was created at the log index `at`.
 pub(super) fn reply(context: &mut DiskContext, group: GroupId, origin: Origin, at: LogIndex) {
     match origin {
         Origin::Command(id) => context.end_command(id, Ok(CommandReply::Committed(at))),

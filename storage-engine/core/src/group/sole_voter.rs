@@ -4,7 +4,7 @@
 //! raft-rs lets a leader's messages leave before its `Ready` is persisted. It relies on the election for the term: requests for votes
 //! wait for the disk, so whoever has won one has its term and its whole log on the media. A sole voter requests no vote, and raft-rs
 //! makes it the leader in the same call that raises its term. If it then sends entries to a learner and loses power, it leads that term
-//! a second time. One index and term name two entries, and the learner keeps the wrong one for good, since nothing tells them apart.
+//! a second time. One index and term name two entries, and the learner keeps the wrong one forever, since nothing tells them apart.
 //!
 //! # What is done instead
 //! A sole voter becomes a candidate, which raises its term and votes for itself. When that hard state is durable, it is handed its own
@@ -27,7 +27,7 @@ use raft::{RawNode, StateRole};
 
 use super::storage::GroupLog;
 
-/// Begins a sole voter's campaign, unless it has one, or a committed entry that is not applied yet may add a voter.
+/// Starts a sole voter's campaign, unless one is running, or an unapplied committed entry may add a voter.
 pub(super) fn campaign(node: &mut RawNode<GroupLog>, applied: u64) {
     let raft = &mut node.raft;
     if matches!(raft.state, StateRole::Follower | StateRole::PreCandidate) && applied >= raft.raft_log.committed {

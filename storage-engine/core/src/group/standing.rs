@@ -1,4 +1,4 @@
-//! The group's own word on whether its volume exists, and on which history a connection belongs to.
+//! Refusal of stale connections. The group replicates its *standing*: when its volume was last deleted or rewritten.
 //!
 //! An engine finds a volume in a copy of the catalogue, which may have missed a deletion. And a connection outlives the content that
 //! its client has cached, if a revert, a copy's round or a salvage replaces that. So a request says when its connection was [`Opened`],
@@ -28,13 +28,13 @@ use crate::event::is_superseded;
 use crate::map::BlockMap;
 
 impl Attachment {
-    /// Whether a connection is older than a deletion or than the present history, as far as the log is applied.
+    /// Whether a connection predates the volume's last deletion, rewrite or salvage, as of the last applied entry.
     #[inline]
     pub(crate) fn supersedes(&self, opened: Option<Opened>) -> bool {
         opened.is_some_and(|opened| is_superseded(opened, self.epoch(), self.standing()))
     }
 
-    /// What is applied here. The caller has made sure that this is all that anybody was told of.
+    /// The volume's epoch, size and standing, for an inquiry. Everything acknowledged must be applied.
     pub(super) fn account_for(&self, map: &BlockMap, snapshot: Option<SnapshotId>) -> Account {
         Account {
             standing: self.standing(),
@@ -45,7 +45,7 @@ impl Attachment {
         }
     }
 
-    /// Whether the bounds are at least these already.
+    /// Whether the recorded last deletion and rewrite are already at least as late as `bounds`.
     pub(super) fn has_recorded(&self, bounds: Standing) -> bool {
         self.standing().is_some_and(|own| own.raised_to(bounds) == own)
     }

@@ -11,7 +11,7 @@ use crate::event::{GroupStatus, Member, Role};
 use crate::in_flight::Load;
 
 impl Group {
-    /// The state of the replica, for people.
+    /// The replica's status, for the control plane and status output.
     pub(crate) fn status(&self, context: &DiskContext) -> GroupStatus {
         let others = self
             .members
@@ -69,7 +69,7 @@ impl Group {
         }
     }
 
-    /// Adds what is under way here.
+    /// Adds the replica's work in flight to `load`.
     pub(crate) fn add_load(&self, load: &mut Load) {
         load.proposals += self.proposals.len();
         load.held_messages += self.followers.held_messages();

@@ -1,8 +1,8 @@
 //! A group's Raft log as raft-rs sees it: recent entry headers in memory, older ones in the segment log.
 //!
-//! Raft asks for headers only. The window holds at least every entry that is not applied yet, so that the requests which
-//! raft-rs makes synchronously (applying, campaigning) are always answered from memory. What is older is found through
-//! one position a frame, read back, and parked in `fetched` while raft-rs sends it.
+//! Raft asks for headers only. The in-memory *window* has at least every unapplied entry, so that raft-rs's synchronous
+//! requests (applying, campaigning) never need the disk. For older entries only each log frame's position is kept. They
+//! are read back on demand, and cached in `fetched` while raft-rs sends them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -23,7 +23,7 @@ use crate::membership::Membership;
 /// The index and term that every group starts from. Not zero: raft-rs treats an empty log at index 0 as a replica that
 /// was never initialised, and such a replica could vote.
 pub const BASE: u64 = 5;
-/// The entry that every group's log begins behind.
+/// The notional entry that precedes every group's first real one.
 pub(crate) const BASE_ENTRY: EntryId = EntryId {
     index: LogIndex(BASE),
     term: Term(BASE),
@@ -32,24 +32,24 @@ pub(crate) const BASE_ENTRY: EntryId = EntryId {
 /// Where an entry is in the segment log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Location {
-    /// Byte offset of its frame.
+    /// The byte offset of the log frame that contains the entry.
     pub(crate) frame_offset: u64,
-    /// Disk block of its first payload block; 0 if it has none.
+    /// The disk block at which the entry's payload starts; 0 if it has none.
     pub(crate) payload_block: u64,
 }
 
-/// An entry of the window.
+/// A Raft log entry whose header is in memory.
 #[derive(Clone, Debug)]
 pub(crate) struct LogEntry {
     pub(crate) term: u64,
     pub(crate) header: Bytes,
-    /// Held until the entry is durable here; read back from the log after that.
+    /// The payload, kept in memory until the entry is durable here. Later it is read back from the disk.
     pub(crate) payload: Bytes,
-    /// Known once its frame is composed.
+    /// The entry's location on the disk, known once its log frame is built.
     pub(crate) location: Option<Location>,
 }
 
-/// An old entry that was read back.
+/// An old entry whose header was read back from the disk for a lagging follower.
 #[derive(Clone, Debug)]
 pub(crate) struct FetchedEntry {
     pub(crate) term: u64,
@@ -64,11 +64,11 @@ pub(crate) struct FetchRequest {
     pub(crate) context: GetEntriesContext,
 }
 
-/// The state that is offered to those who need entries that are not held.
+/// The snapshot that raft-rs is given for followers which need compacted entries.
 pub(crate) struct OfferedState {
-    /// The last entry that it contains: that of the mark.
+    /// The last log entry that the snapshot includes.
     pub(crate) last: EntryId,
-    /// The members there.
+    /// The group's members as of that entry.
     pub(crate) members: ConfState,
 }
 
@@ -77,23 +77,23 @@ pub(crate) struct GroupLog {
     hard_state: HardState,
     /// The members at the applied index when the replica started: what raft-rs starts from.
     conf_state: ConfState,
-    /// Entries up to here are not held any more: the log begins behind it.
+    /// The last index that was compacted away. The log starts after it.
     truncated: u64,
     offered: Option<OfferedState>,
-    /// Of the meta group: the entry at `truncated` and the members there, once its log was cut. Offered to everybody.
+    /// The snapshot that a compacted meta group log offers: the entry at `truncated`, and the members there.
     cut: Option<Box<VolumeState>>,
-    /// Filled by `snapshot`, which raft-rs calls on a shared reference: who needs a state.
+    /// The followers that need a state transfer. A `RefCell`, since raft-rs calls `snapshot` on a shared reference.
     snapshots_wanted: std::cell::RefCell<Vec<ReplicaId>>,
     /// Index of `window[0]`.
     window_first: u64,
     window: VecDeque<LogEntry>,
-    /// Starts of runs of equal term, from `truncated` on.
+    /// The first index and the term of each run of entries with equal terms, from `truncated` on.
     terms: Vec<(u64, u64)>,
     /// First index of each frame that holds entries of the group, and the frame's offset.
     frames: Vec<(u64, u64)>,
     payload: PayloadSums,
     fetched: BTreeMap<u64, FetchedEntry>,
-    /// Filled by `entries`, which raft-rs calls on a shared reference.
+    /// The old entries that raft-rs waits for. A `RefCell`, since it calls `entries` on a shared reference.
     wanted: std::cell::RefCell<Vec<FetchRequest>>,
 }
 
@@ -119,7 +119,7 @@ impl GroupLog {
         }
     }
 
-    /// A log that begins behind this entry.
+    /// An empty log that starts after `entry`.
     pub(crate) fn beginning_behind(entry: EntryId, hard_state: HardState) -> Self {
         let mut log = Self::new();
         log.restore(entry);
@@ -127,7 +127,7 @@ impl GroupLog {
         log
     }
 
-    /// The payload of an entry was copied. Says whether it was at the old place.
+    /// Records that an entry's payload moved from the disk block `old` to `new`. Returns whether it was at `old`.
     pub(crate) fn relocate(&mut self, index: u64, old: u64, new: u64) -> bool {
         let entry = self.get_mut(index);
         let location = entry.and_then(|entry| entry.location.as_mut());
@@ -138,7 +138,7 @@ impl GroupLog {
         true
     }
 
-    /// Entries that are not applied were written anew: these places count from here on.
+    /// Switches unapplied entries to the new locations at which they were rewritten.
     pub(crate) fn replace_places(&mut self, places: impl Iterator<Item = (u64, Location)>) {
         let mut first: Option<u64> = None;
         for (index, new) in places {
@@ -157,7 +157,7 @@ impl GroupLog {
         }
     }
 
-    /// The frame of the first entry behind `index`; `None` if it is not on its way to the disk yet.
+    /// The offset of the log frame with the entry after `index`; `None` if that has no frame yet.
     pub(crate) fn frame_behind(&self, index: u64) -> Option<u64> {
         let entry = self.get(index + 1);
         if entry.is_some_and(|entry| entry.location.is_none()) {
@@ -168,18 +168,18 @@ impl GroupLog {
             .flatten()
     }
 
-    /// The last entry that is in a frame for which `is_before` holds; frames are asked in the order of the log.
+    /// The last entry in a log frame whose offset satisfies `is_before`, which must be true for a prefix of the frames.
     pub(crate) fn last_in(&self, is_before: impl Fn(u64) -> bool) -> u64 {
         let place = self.frames.partition_point(|(_, offset)| is_before(*offset));
         match self.frames.get(place) {
             Some((first, _)) => first - 1,
-            // What is in no frame yet comes behind all of them.
+            // Entries without a frame yet come after all frames.
             None => self.first_unplaced() - 1,
         }
     }
 
-    /// Entries up to here stand before the beginning of the disk's log and are kept all the same: where their frames were means
-    /// nothing any more, for the log may come to use that place again.
+    /// Forgets the frame offsets of the entries up to `upto`. They are kept although the disk's log was truncated past
+    /// them, so it may reuse those offsets.
     pub(crate) fn leave_frames(&mut self, upto: u64) {
         for (first, offset) in &mut self.frames {
             if *first <= upto {
@@ -193,12 +193,12 @@ impl GroupLog {
         self.window_first + place as u64
     }
 
-    /// The members as of what is applied.
+    /// Sets the membership that raft-rs starts from, which is that of the applied index.
     pub(crate) fn set_members(&mut self, members: &Membership) {
         self.conf_state = conf_state(members);
     }
 
-    /// Entries up to here are not held any more.
+    /// The last index that was compacted away.
     pub(crate) const fn truncated(&self) -> u64 {
         self.truncated
     }
@@ -223,7 +223,7 @@ impl GroupLog {
         self.truncated = upto;
     }
 
-    /// The log begins anew behind this entry: all that it held is gone.
+    /// Empties the log, so that it restarts after `entry`.
     pub(crate) fn restore(&mut self, entry: EntryId) {
         let (index, term) = (entry.index.get(), entry.term.get());
         self.truncated = index;
@@ -235,16 +235,16 @@ impl GroupLog {
         self.wanted.get_mut().clear();
     }
 
-    /// The log begins anew behind a state.
+    /// Empties the log, so that it restarts after a transferred state.
     pub(crate) fn restore_to(&mut self, state: &VolumeState) {
         self.restore(state.last());
         self.cut = (state.size_blocks == 0).then(|| Box::new(state.clone()));
     }
 
-    /// Forgets the meta group's entries up to a cut, behind which one is applied.
+    /// Compacts the meta group's log up to `cut`. At least one later entry must be applied.
     pub(crate) fn cut_at(&mut self, cut: VolumeState) {
         self.truncate_front(cut.index.get());
-        // Or `leave_frames` would take the frame for one in front of the disk's log, for the entries in it that are gone.
+        // Otherwise `leave_frames` would clear this frame's offset because of compacted entries in it.
         if let Some((first, _)) = self.frames.first_mut() {
             *first = self.truncated + 1;
         }
@@ -256,12 +256,12 @@ impl GroupLog {
         self.cut.as_deref()
     }
 
-    /// What is offered to those who need entries that are not held.
+    /// Sets or clears the snapshot that raft-rs is given for followers which need compacted entries.
     pub(crate) fn offer(&mut self, offered: Option<OfferedState>) {
         self.offered = offered;
     }
 
-    /// Who has needed a state since this was last asked.
+    /// The followers for which raft-rs has asked for a snapshot since the last call.
     pub(crate) fn take_snapshots_wanted(&mut self) -> Vec<ReplicaId> {
         std::mem::take(self.snapshots_wanted.get_mut())
     }
@@ -306,7 +306,7 @@ impl GroupLog {
         self.window.push_back(entry);
     }
 
-    /// About how much payload the entries after this one have, as far as they are held.
+    /// An estimate of the payload bytes in the log's entries after `index`.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
         self.payload.bytes_after(index)
     }
@@ -340,7 +340,7 @@ impl GroupLog {
             .and_then(|offset| self.window.get_mut(offset as usize))
     }
 
-    /// Payload that is held, in bytes.
+    /// The bytes of payload that are in memory.
     pub(crate) fn payload_bytes(&self) -> u64 {
         self.window.iter().map(|entry| entry.payload.len() as u64).sum()
     }
@@ -349,7 +349,7 @@ impl GroupLog {
         self.fetched.get(&index)
     }
 
-    /// An entry's place is known: its frame was composed. Ignored if another entry has taken its index since.
+    /// Records an entry's location once its log frame is built. Ignored if another entry has taken its index since.
     pub(crate) fn place(&mut self, index: u64, term: u64, location: Location) {
         let Some(entry) = self.get_mut(index).filter(|entry| entry.term == term) else {
             return;
@@ -360,7 +360,7 @@ impl GroupLog {
         self.note_frame(index, location.frame_offset);
     }
 
-    /// These entries are durable: their payload need not be held any longer.
+    /// Frees the in-memory payload of these entries, which are durable.
     pub(crate) fn release_payload(&mut self, entries: RangeInclusive<u64>) {
         for index in entries {
             if let Some(entry) = self.get_mut(index).filter(|entry| entry.location.is_some()) {
@@ -393,7 +393,7 @@ impl GroupLog {
             .collect()
     }
 
-    /// Parks an entry that was read back; false if it is not what stands at its index.
+    /// Caches an old entry that was read back. Returns `false` if it is not in the log, or is in memory.
     pub(crate) fn park(&mut self, index: u64, entry: FetchedEntry) -> bool {
         if index >= self.window_first || self.term_at(index) != Some(entry.term) {
             return false;
@@ -402,7 +402,7 @@ impl GroupLog {
         true
     }
 
-    /// Forgets parked entries outside of `keep`.
+    /// Drops the cached old entries before `index`.
     pub(crate) fn unpark_before(&mut self, index: u64) {
         self.fetched = self.fetched.split_off(&index);
     }
@@ -433,7 +433,8 @@ pub(super) fn conf_state(members: &Membership) -> ConfState {
     conf_state
 }
 
-/// raft-rs's form of a state. It refuses one that does not name its receiver, as a cut may not ([`super::compaction`]).
+/// Converts a transferred state to a raft-rs snapshot. raft-rs refuses one whose members exclude the receiver, as a
+/// compacted meta log's may ([`super::compaction`]), so that is added as a learner.
 pub(super) fn snapshot_for(state: &VolumeState, receiver: ReplicaId) -> Snapshot {
     let mut members: ConfState = conf_state(&membership_of(state));
     if !state.has_member(receiver) {
@@ -442,7 +443,7 @@ pub(super) fn snapshot_for(state: &VolumeState, receiver: ReplicaId) -> Snapshot
     snapshot(state.last(), &members)
 }
 
-/// The members as a state has them.
+/// The membership that a transferred state records.
 pub(crate) fn membership_of(state: &VolumeState) -> Membership {
     Membership {
         revision: state.revision,
@@ -452,7 +453,7 @@ pub(crate) fn membership_of(state: &VolumeState) -> Membership {
     }
 }
 
-/// raft-rs's form of a state: who counts, and where the log goes on.
+/// A raft-rs snapshot without data: only its last entry and its members.
 fn snapshot(last: EntryId, members: &ConfState) -> Snapshot {
     let mut snapshot = Snapshot::default();
     let metadata = snapshot.mut_metadata();
@@ -544,7 +545,7 @@ impl Storage for GroupLog {
         }
         self.snapshots_wanted.borrow_mut().push(ReplicaId(to));
         match &self.offered {
-            // raft-rs refuses one that does not name its receiver.
+            // raft-rs refuses a snapshot whose members exclude the receiver.
             Some(OfferedState { last, members }) if members.voters.contains(&to) || members.learners.contains(&to) => {
                 Ok(snapshot(*last, members))
             }
@@ -553,7 +554,7 @@ impl Storage for GroupLog {
     }
 }
 
-/// Blocks of payload that belong to an encoded header; none to Raft's own empty entry.
+/// The number of payload blocks of the entry with this encoded header; 0 for Raft's own empty entry.
 pub(super) fn payload_blocks(header: &Bytes) -> Result<u32, ()> {
     if header.is_empty() {
         return Ok(0);

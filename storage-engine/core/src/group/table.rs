@@ -18,8 +18,8 @@ use crate::membership::Membership;
 use crate::mutation::mutated;
 
 impl Group {
-    /// The replica as it is now. Its Raft log will begin behind the last entry that is in a frame for which `is_before` holds;
-    /// the meta group's log is kept from its cut on.
+    /// The replica's record in a checkpoint. Its Raft log will start after the last entry in a frame for which
+    /// `is_before` is true. The meta group's earlier entries are stored in the record instead.
     pub(crate) fn to_table(&self, is_before: impl Fn(u64) -> bool) -> TableGroup {
         let log = self.node.store();
         let begins = log.last_in(is_before).max(log.truncated());
@@ -52,7 +52,7 @@ impl Group {
             hard_state: TableHardState {
                 term: Term(hard_state.term),
                 vote: ReplicaId(hard_state.vote),
-                // Of what is committed beyond that, not everything may be durable here yet.
+                // Committed entries beyond the applied index may not be durable here yet.
                 commit: LogIndex(self.applied.index()),
             },
             begins_behind: EntryId {
@@ -88,7 +88,7 @@ impl Group {
             .collect()
     }
 
-    /// What a checkpoint stores of a replica that receives a state or waits for one.
+    /// What a checkpoint stores about a replica that is receiving a state transfer, or has discarded its state for one.
     pub(crate) fn catching_up(&self) -> Option<CatchingUp> {
         let (floor, transfer): (Option<EntryId>, Option<Transfer>) =
             (self.catch_up.floor(), self.map.transfer().copied());
@@ -99,14 +99,14 @@ impl Group {
         })
     }
 
-    /// The frame that must be read again to have every entry that is not applied; `None` if all of those are still to be written.
+    /// The oldest log frame that recovery needs for this replica's unapplied entries; `None` if none is written yet.
     pub(crate) fn oldest_frame_needed(&self) -> Option<u64> {
         self.node
             .store()
             .frame_behind(self.applied.index().max(self.node.store().truncated()))
     }
 
-    /// The frame with the first entry that another replica lacks, if this one leads and the log is what that replica will get it from.
+    /// On a leader, the oldest log frame with an entry that a follower still has to be sent from the log.
     pub(crate) fn oldest_frame_lacked(&self) -> Option<u64> {
         if !self.is_leader() {
             return None;
@@ -117,7 +117,7 @@ impl Group {
         store.frame_behind(matched.filter(|matched| *matched >= store.truncated()).min()?)
     }
 
-    /// A checkpoint contains everything up to `index`, and the frames that held it may be used again.
+    /// Compacts a volume's Raft log up to `index`, so that the frames with those entries can be reused.
     pub(crate) fn cut_log(&mut self, index: u64) {
         if self.is_external() {
             return;
@@ -150,7 +150,8 @@ impl Group {
         &mut self.map
     }
 
-    /// The payload of kept entries is no longer the log's, up to here: it is counted like that of a map.
+    /// Starts counting the payloads of the meta group's entries up to `last` as live blocks, since the disk's log is
+    /// truncated past them.
     pub(crate) fn count_kept(&mut self, context: &mut DiskContext, last: u64) {
         if !self.is_external() {
             return;
@@ -162,7 +163,7 @@ impl Group {
         self.node.mut_store().leave_frames(last);
     }
 
-    /// The meta group's entries up to here are about to be forgotten: their payload is garbage, and the checkpoint's table is out of date.
+    /// Counts the payloads of the meta group's entries up to `upto` as garbage, and requests a checkpoint.
     pub(super) fn uncount_kept(&mut self, context: &mut DiskContext, upto: u64) {
         if !self.is_external() {
             return;
@@ -173,7 +174,7 @@ impl Group {
         context.checkpoint_needs.request();
     }
 
-    /// What became garbage is no longer counted.
+    /// Updates the disk's space accounting after a change of the block map.
     pub(crate) fn account(&mut self, context: &mut DiskContext) {
         count_garbage(context, &mut self.map);
         if self.map.transfer().is_some() || self.catch_up.has_mark() || context.ledger.has_surplus() {
@@ -181,12 +182,12 @@ impl Group {
         }
     }
 
-    /// The payloads of kept entries that count as live blocks.
+    /// The payloads of the meta group's retained entries that count as live blocks.
     pub(crate) fn counted_payloads(&self) -> Vec<DiskRun> {
         payloads(self.node.store(), BASE, self.counted_to)
     }
 
-    /// The replica is gone from this disk: what it named is garbage.
+    /// Releases all blocks of a replica that is dropped from this disk as garbage.
     pub(crate) fn discard(&mut self, context: &mut DiskContext) {
         context.checkpoint_needs.request_if(self.catching_up().is_some());
         for run in self.counted_payloads() {
@@ -214,7 +215,7 @@ impl Group {
     }
 }
 
-/// Tells the disk which blocks a map has given up, and how much memory it takes now.
+/// Tells the disk which blocks a map has released, and how much memory the map uses now.
 #[inline]
 pub(super) fn count_garbage(context: &mut DiskContext, map: &mut BlockMap) {
     for run in map.take_garbage() {
@@ -226,7 +227,7 @@ pub(super) fn count_garbage(context: &mut DiskContext, map: &mut BlockMap) {
     context.pager.weigh(map);
 }
 
-/// The payloads of the entries behind `after` up to `last`.
+/// The disk extents of the payloads of the entries from `after + 1` to `last`.
 fn payloads(log: &GroupLog, after: u64, last: u64) -> Vec<DiskRun> {
     let entries = (after.max(log.truncated()) + 1..=last).filter_map(|index| log.get(index));
     entries
@@ -239,12 +240,12 @@ fn payloads(log: &GroupLog, after: u64, last: u64) -> Vec<DiskRun> {
 }
 
 impl Recovered {
-    /// The payloads of kept entries.
+    /// The disk extents of the payloads of the meta group's entries that the checkpoint retains.
     pub(crate) fn kept(&self) -> impl Iterator<Item = DiskRun> {
         payloads(&self.log, BASE, self.kept_to()).into_iter()
     }
 
-    /// The last entry of those that are kept and stand before the beginning of the disk's log.
+    /// The meta group's last entry that is retained in the checkpoint, before the start of the disk's log.
     pub(super) fn kept_to(&self) -> u64 {
         let is_external = self.spec.is_external();
         self.begins
@@ -252,7 +253,7 @@ impl Recovered {
             .map_or(BASE, |begins| begins.index.get())
     }
 
-    /// A replica as a checkpoint shows it, without the slots of its map.
+    /// Rebuilds a replica from its record in a checkpoint, without the slots of its block map.
     pub(crate) fn from_table(table: &TableGroup, catching_up: Option<&CatchingUp>) -> Self {
         let mut hard_state = HardState::default();
         hard_state.set_term(table.hard_state.term.get());

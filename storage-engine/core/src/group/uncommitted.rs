@@ -46,46 +46,46 @@ use crate::event::{DiskFault, GroupSpec};
 use crate::log::{Record, Ticket};
 use crate::time::Timestamp;
 
-/// Payload that is read back at once, unless a single entry has more.
+/// The most payload blocks that are read back at once, unless a single entry has more.
 const BATCH_BLOCKS_MAX: u64 = 1024;
-/// The log must have grown by so many times what is written anew.
+/// Entries are rewritten only once the disk's log has grown by this many times their size.
 const GROWN_BY_MIN: u64 = 4;
-/// So many segments of the log may be held where space is short.
+/// On a disk that is short of space, uncommitted entries may pin this many log segments before they are rewritten.
 const HELD_SEGMENTS_MAX: usize = 2;
 
-/// An entry that was read back, or is being.
+/// An uncommitted entry that is being read back in order to be rewritten.
 struct CopiedEntry {
     term: u64,
     header: Bytes,
     payload: Bytes,
-    /// The disk's block that its payload was read from.
+    /// The disk block that the entry's payload is read from.
     block: u64,
 }
 
-/// Entries that are being written anew.
+/// One attempt to copy a replica's uncommitted entries to the end of the disk's log.
 struct Rewriting {
     serial: u64,
-    /// The index of the first one, and that of the last with its term.
+    /// The index of the first entry to copy. `last` and `last_term` identify the last one.
     first: u64,
     last: u64,
     last_term: u64,
-    /// Where the copies are, in order.
+    /// The locations of the copies, in log order.
     places: Vec<Location>,
-    /// The index of the first one that is not written yet, and those from there on that are being read.
+    /// The index of the first entry that is not copied yet, at which `batch` starts.
     next: u64,
     batch: Vec<CopiedEntry>,
-    /// Reads under way.
+    /// The number of payload reads in flight.
     reading: usize,
 }
 
-/// What a replica does about its uncommitted entries; see the module.
+/// A replica's state for rewriting old uncommitted entries, so that they do not block truncation of the disk's log.
 #[derive(Default)]
 pub(super) struct Uncommitted {
     rewriting: Option<Rewriting>,
-    /// The record of the last copy, until it is durable.
+    /// The ticket of the last copy's log record, until that is durable.
     written: Option<Ticket>,
     serial_last: u64,
-    /// Not again before.
+    /// The earliest time for the next attempt.
     next: Timestamp,
 }
 
@@ -94,7 +94,7 @@ impl Uncommitted {
         self.rewriting.is_none() && self.written.is_none() && now >= self.next
     }
 
-    /// Begins to write the entries after `applied` anew, if they hold the disk's log.
+    /// Starts to rewrite the entries after `applied`, if they block truncation of the disk's log.
     pub(super) fn begin_if_due(
         &mut self,
         context: &mut DiskContext,
@@ -123,7 +123,7 @@ impl Uncommitted {
         self.read_batch(context, group, log);
     }
 
-    /// Reads the next batch.
+    /// Reads the payloads of the next batch of entries to rewrite.
     fn read_batch(&mut self, context: &mut DiskContext, group: GroupId, log: &RaftLog<GroupLog>) {
         let Some(rewriting) = &mut self.rewriting else {
             return;
@@ -160,7 +160,7 @@ impl Uncommitted {
         self.write_batch(context, group, log);
     }
 
-    /// The payload of an entry was read back. Returns what has to be repaired, if it is damaged.
+    /// Handles the read of an entry's payload. If that is corrupt, returns what has to be repaired.
     pub(super) fn payload_read(
         &mut self,
         context: &mut DiskContext,
@@ -197,7 +197,7 @@ impl Uncommitted {
         }
     }
 
-    /// The repair of such a payload has ended. Lost blocks of a volume are rewritten as placeholders.
+    /// Handles the repair of an uncommitted entry's payload. Lost blocks of a volume are rewritten as placeholders.
     pub(super) fn repaired(
         &mut self,
         context: &mut DiskContext,
@@ -224,7 +224,7 @@ impl Uncommitted {
         }
     }
 
-    /// An entry of the batch, unless that attempt was abandoned.
+    /// An entry of the current batch; `None` if the attempt `serial` was abandoned.
     fn copied_entry(&mut self, serial: u64, index: u64) -> Option<&mut CopiedEntry> {
         let rewriting: &mut Rewriting = self.rewriting.as_mut().filter(|own| own.serial == serial)?;
         rewriting.batch.get_mut(usize::try_from(index - rewriting.next).ok()?)
@@ -246,7 +246,7 @@ impl Uncommitted {
         }
     }
 
-    /// Writes the batch, if all of it is here.
+    /// Appends the batch of entries to the disk's log, once all their payloads have been read.
     fn write_batch(&mut self, context: &mut DiskContext, group: GroupId, log: &RaftLog<GroupLog>) {
         let Some(rewriting) = self.rewriting.as_mut().filter(|batch| batch.reading == 0) else {
             return;
@@ -272,13 +272,13 @@ impl Uncommitted {
         }
     }
 
-    /// Gives it up for now: the first places stay.
+    /// Abandons the attempt until an election timeout has passed. The entries keep their original locations.
     fn give_up(&mut self, context: &DiskContext) {
         self.rewriting = None;
         self.next = context.now.after(context.config.timing.election_timeout());
     }
 
-    /// The frame of an entry was composed. Says whether that is a copy of one that has its place.
+    /// Returns whether a newly placed log record is the copy of a rewritten entry, and if so notes its location.
     pub(super) fn is_copy(&mut self, log: &GroupLog, index: u64, term: u64, location: Location) -> bool {
         let entry = log.get(index);
         let is_copy = entry.is_some_and(|entry| entry.term == term && entry.location.is_some());
@@ -291,7 +291,7 @@ impl Uncommitted {
         is_copy
     }
 
-    /// Records up to `ticket` are durable: with the last copy, the new places count.
+    /// Continues once the batch up to `ticket` is durable. After the last, the entries use their new locations.
     pub(super) fn durable(
         &mut self,
         context: &mut DiskContext,
@@ -312,7 +312,7 @@ impl Uncommitted {
         if !is_there || over.first + over.places.len() as u64 <= over.last {
             return self.give_up(context);
         }
-        // What was applied meanwhile is where its map says.
+        // Entries that were applied meanwhile keep their old locations, to which the block map points.
         let copies = (over.first..).zip(over.places);
         store.replace_places(copies.filter(|(index, _)| *index > applied));
         context
@@ -321,7 +321,7 @@ impl Uncommitted {
     }
 }
 
-/// Whether nothing but uncommitted entries keeps so much of the log that it is worth writing them anew.
+/// Whether uncommitted entries alone pin enough of the disk's log to make rewriting them worthwhile.
 fn holds_log(context: &DiskContext, raft_log: &RaftLog<GroupLog>, applied: u64) -> bool {
     let (log, store) = (&context.log, &raft_log.store);
     let is_waiting: bool = raft_log.committed == applied && store.last() > applied;
@@ -337,7 +337,7 @@ fn holds_log(context: &DiskContext, raft_log: &RaftLog<GroupLog>, applied: u64) 
     } else {
         HELD_SEGMENTS_MAX
     };
-    // A damaged header has to leave the log, whatever that costs.
+    // A corrupt frame header must be truncated from the log, whatever that costs.
     let holds_damage: bool = held > 0
         && context
             .checkpoint_needs

@@ -12,7 +12,7 @@ use crate::event::GroupSpec;
 use crate::map::{BlockMap, MapRun};
 use crate::membership::Membership;
 
-/// A replica as it is in memory. Unlike a [`crate::event::GroupStatus`], it costs nothing to make.
+/// A read-only view of a replica, for the simulator's checks. Unlike a [`crate::event::GroupStatus`], it is cheap.
 #[derive(Clone, Copy)]
 pub struct ReplicaView<'a>(pub(crate) &'a Group);
 
@@ -23,49 +23,49 @@ fn add(crc: u32, numbers: &[u64]) -> u32 {
 }
 
 impl<'a> ReplicaView<'a> {
-    /// Its group, as that was created.
+    /// The parameters that the replica's group was created with.
     pub const fn spec(self) -> &'a GroupSpec {
         &self.0.spec
     }
 
-    /// The id of its group.
+    /// The id of the replica's group.
     pub const fn group(self) -> GroupId {
         self.0.spec.group
     }
 
-    /// Its own id.
+    /// The replica's id.
     pub const fn replica(self) -> ReplicaId {
         self.0.replica
     }
 
-    /// Its term, and whom it has voted for in that; 0 for nobody.
+    /// The replica's Raft term, and its vote in that term; 0 for none.
     pub fn ballot(self) -> (Term, ReplicaId) {
         (Term(self.0.term()), ReplicaId(self.0.node.raft.vote))
     }
 
-    /// Whether it leads that term.
+    /// Whether the replica leads its current term.
     pub fn is_leader(self) -> bool {
         self.0.is_leader()
     }
 
-    /// The last entry that it has applied.
+    /// The replica's applied index.
     pub const fn applied(self) -> LogIndex {
         LogIndex(self.0.applied.index())
     }
 
-    /// The terms of its entries, from the last applied one on.
+    /// The terms of the replica's entries, from the last applied one on.
     pub fn terms(self) -> impl Iterator<Item = Term> {
         let unapplied = self.0.applied.index() + 1..=self.0.node.raft.raft_log.last_index();
         let terms = unapplied.map(move |index| self.0.node.raft.raft_log.term(index).unwrap_or_default());
         std::iter::once(self.0.applied.term()).chain(terms).map(Term)
     }
 
-    /// The state for which it has discarded its own, until it has reached that.
+    /// If the replica has discarded its state for a transfer: the index that it has yet to reach.
     pub fn floor(self) -> Option<LogIndex> {
         self.0.catch_up.floor().map(|floor| floor.index)
     }
 
-    /// The members that it has applied.
+    /// The membership as of the replica's applied index.
     pub const fn membership(self) -> &'a Membership {
         self.0.members.applied()
     }
@@ -94,15 +94,16 @@ impl<'a> ReplicaView<'a> {
         add(add(attachment, &numbers), &bounds)
     }
 
-    /// Whether its map shows anything but its applied entries, because a state is on its way into it.
+    /// Whether a state transfer is in progress, so that the block map does not match the applied entries.
     pub fn is_in_transfer(self) -> bool {
         self.0.map.transfer().is_some() || self.0.is_renewed()
     }
 
-    /// A checksum of the snapshots' ids, and of the addresses and checksums of the data in these ranges. `None` for a witness, and if a
-    /// leaf is evicted. Its leaves count as used.
+    /// A checksum of the snapshots' ids, and of the addresses and checksums of the data in these ranges. `None` for a
+    /// witness, or if a map leaf is evicted. It marks the leaves as recently used.
     ///
-    /// It ends at the fill position of a clone or a restore. A state may bring later fills along, since they change no content.
+    /// It stops where a clone's flattening or a restore has got to. A state transfer may include later copies from the
+    /// base, since they change no content.
     pub fn map_checksum(self, ranges: &[Range<u64>]) -> Option<u32> {
         let sum = |map: &BlockMap| {
             let mut crc: u32 = 0;

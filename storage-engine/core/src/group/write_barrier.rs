@@ -34,21 +34,21 @@
 use crate::event::BARRIER_TIME_MAX;
 use crate::time::Timestamp;
 
-/// One attempt of a coordinator, in one term of the leader.
+/// One attempt of a group snapshot's coordinator to quiesce writes, valid in one term of the leader.
 struct Hold {
     token: u64,
     term: u64,
     until: Timestamp,
 }
 
-/// Whether writes are held back, and for whom.
+/// Quiesces a volume's writes for a group snapshot.
 #[derive(Default)]
 pub(super) struct WriteBarrier {
     hold: Option<Hold>,
 }
 
 impl WriteBarrier {
-    /// The token under which writes are held back now.
+    /// The token of the attempt for which writes are quiesced now, if any.
     pub(super) fn token(&self, term: u64, now: Timestamp) -> Option<u64> {
         self.hold
             .as_ref()
@@ -56,7 +56,7 @@ impl WriteBarrier {
             .map(|hold| hold.token)
     }
 
-    /// Begins or renews a hold. Returns `false` if writes are held under another token.
+    /// Quiesces writes, or extends that. Returns `false` if they are quiesced under another token.
     pub(super) fn hold(&mut self, token: u64, term: u64, now: Timestamp) -> bool {
         let is_free: bool = self.token(term, now).is_none_or(|own| own == token);
         if is_free {
@@ -69,7 +69,7 @@ impl WriteBarrier {
         is_free
     }
 
-    /// Ends the hold under this token. Returns whether it was still in force.
+    /// Resumes the writes that were quiesced under this token. Returns whether they still were.
     pub(super) fn release(&mut self, token: u64, term: u64, now: Timestamp) -> bool {
         self.token(term, now) == Some(token) && self.hold.take().is_some()
     }

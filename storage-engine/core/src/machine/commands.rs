@@ -22,7 +22,7 @@ use crate::group::{BASE, ChangeRequest, Group, Recovered};
 use crate::log::{Record, Ticket};
 use crate::map::BlockMap;
 
-/// Groups that one disk may hold: what the memory of their bookkeeping is sized for.
+/// The most groups on one disk. The memory for their bookkeeping is sized for this.
 const GROUPS_MAX: usize = 100_000;
 
 fn tell_gateway(gateway: &mut Gateway, context: &mut DiskContext, command: Command) {
@@ -40,7 +40,7 @@ fn tell_gateway(gateway: &mut Gateway, context: &mut DiskContext, command: Comma
 }
 
 impl Running {
-    /// Tells the volume's gateway something, if there is one here.
+    /// Passes a command to the volume's local gateway, if there is one, and replies `Done`.
     fn for_gateway(&mut self, id: CommandId, group: GroupId, tell: impl FnOnce(&mut Gateway, &mut DiskContext)) {
         if let Some(gateway) = self.gateways.get_mut(&group) {
             tell(gateway, &mut self.context);
@@ -181,7 +181,8 @@ impl Running {
         self.context.end_command(id, Ok(CommandReply::Done));
     }
 
-    /// Points are asked for every minute, and wake a group only if one is taken or dropped.
+    /// Serves a command about recovery points or a revert. Points are requested every minute, so that wakes a
+    /// hibernating group only if one is taken or dropped.
     fn history(&mut self, id: CommandId, number: GroupId, step: HistoryStep) {
         let is_routine: bool = matches!(step, HistoryStep::TakePoint { .. } | HistoryStep::DropPoints);
         let act = |group: &mut Group, context: &mut DiskContext| group.history(context, id, step);
@@ -228,7 +229,7 @@ impl Running {
         self.end_or_postpone(id, Command::Digest(number), digest.map(CommandReply::Digest));
     }
 
-    /// Ends a command, unless it needs leaves that are evicted: then it is done again.
+    /// Replies to a command, or retries it later if it needs evicted map leaves.
     pub(super) fn end_or_postpone(
         &mut self,
         id: CommandId,
@@ -245,7 +246,7 @@ impl Running {
         self.context.end_command(id, result);
     }
 
-    /// What is asked of the disk, and of no group.
+    /// Executes a command that concerns the whole disk, and no single group.
     fn disk_command(&mut self, id: CommandId, command: &Command) {
         let reply = match command {
             Command::Open => CommandReply::Done,
@@ -356,7 +357,7 @@ impl Running {
         }
     }
 
-    /// Answers a repeated creation or drop, but not before the first one is durable: the disk may hang, which is why it is repeated.
+    /// Answers a repeated create or drop, but not before the first is durable: the retry may be due to a hung disk.
     fn end_repeated(&mut self, id: CommandId, number: GroupId) {
         let pending = self
             .durable_commands
@@ -424,7 +425,7 @@ impl Running {
         self.durable_commands.entry((number, ticket)).or_default().push(id);
     }
 
-    /// A replica begins anew with the state that is offered to it, which has no room beside its own.
+    /// Restarts a replica empty, so that it can receive an offered state that does not fit beside its own.
     pub(super) fn renew(&mut self, from: DiskId, offer: CatchUpOffer) {
         let number = offer.group;
         let floor = offer.state.last();
@@ -449,19 +450,19 @@ impl Running {
                 };
                 self.created.insert(number, self.context.log.push(created));
                 group.persist_renewal(&mut self.context);
-                // What the log holds of the old state, and of what was received beside it, can go.
+                // A checkpoint frees the log's records of the old state, and of any partial transfer.
                 self.context.checkpoint_needs.request();
                 group.offered(&mut self.context, from, offer);
                 self.groups.insert(number, group);
                 self.context.beats.start_ticks(number);
                 self.dirty.insert(number);
             }
-            // Its log says nothing of this: the next start finds it as it was.
+            // Nothing was logged yet, so the next start finds the replica unchanged.
             Err(error) => self.context.report(Report::DiskFailed(error.to_string())),
         }
     }
 
-    /// Takes a replica away from the disk, and all that was under way for it.
+    /// Removes a replica from the running core, cancels its pending work, and releases its blocks.
     pub(super) fn give_up(&mut self, number: GroupId) -> Option<Group> {
         let mut group: Group = self.stop(number)?;
         self.context.io.retain_reads(|purpose| purpose.group() != Some(number));
@@ -471,12 +472,12 @@ impl Running {
         Some(group)
     }
 
-    /// The same, except for its map.
+    /// Removes a replica from the running core and cancels its pending work, but keeps its block map.
     fn stop(&mut self, number: GroupId) -> Option<Group> {
         let mut group = self.groups.remove(&number)?;
         group.abandon(&mut self.context);
         self.context.beats.stop_ticks(number);
-        // What it was reading must not be taken for something that a successor under another number has asked for.
+        // Its pending reads must not be mistaken for those of a new replica of the same group.
         self.context
             .io
             .retain_reads(|purpose| purpose.group() != Some(number) || matches!(purpose, ReadPurpose::Page(_)));
@@ -497,7 +498,7 @@ impl Running {
         self.continue_hand_over();
     }
 
-    /// Hands over what is still led here; replies when nothing is.
+    /// Transfers the leaderships that are left on this disk, and answers `HandOver` once there are none.
     pub(super) fn continue_hand_over(&mut self) {
         let Some(id) = self.hand_over else { return };
         let mut leads = false;
@@ -529,7 +530,7 @@ fn refuse_witness(spec: &GroupSpec) -> Option<String> {
     })
 }
 
-/// Why a disk cannot hold this replica, if so.
+/// Why this replica's id or disk does not match the group's specification, if so.
 fn refuse_replica(spec: &GroupSpec, replica: ReplicaId, disk: DiskId) -> Option<String> {
     let group = spec.group;
     if replica.get() == 0 {

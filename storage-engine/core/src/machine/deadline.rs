@@ -17,7 +17,7 @@ impl Running {
                 .filter_map(|number| self.gateways.get(number))
         };
         let gateways = waiting().filter_map(|gateway| gateway.next_deadline(now));
-        // What is due already was so since the last tick only.
+        // A QoS deadline that has passed did so since the last tick, so ask for the next tick at once.
         let soon = now.after(Duration::from_nanos(1));
         let held = waiting().filter_map(Gateway::release_at).map(|at| at.max(soon));
         let own = [

@@ -1,12 +1,12 @@
-//! The groups that have changed in a turn.
+//! The groups that events have changed, and that the next poll must drive.
 
 use cairn_api::ids::GroupId;
 
-/// A set that keeps its memory.
+/// A set of groups to drive, which reuses its allocations.
 #[derive(Default)]
 pub(super) struct Dirty {
     noted: Vec<GroupId>,
-    /// Of this round, the last one first.
+    /// The groups left to drive in this round, in descending order.
     due: Vec<GroupId>,
 }
 
@@ -25,7 +25,7 @@ impl Dirty {
         self.noted.is_empty()
     }
 
-    /// Those that were noted until now are due, each once and in order.
+    /// Starts a round over the groups inserted so far, each once and in ascending order.
     pub(super) fn begin_round(&mut self) {
         assert!(self.due.is_empty(), "a round is driven to its end");
         std::mem::swap(&mut self.due, &mut self.noted);

@@ -23,7 +23,7 @@ impl Running {
                 group.link_lost(&mut self.context, replica);
                 self.dirty.insert(*number);
             }
-            // A donor that restarts forgets its read errors, so it must be asked again before it is dropped.
+            // A fenced replica that supplies blocks forgets its read errors on a restart, so verification starts over.
             if self.context.repairs.donors(*number).contains(&disk) {
                 self.verifier.forget(*number);
             }
@@ -33,7 +33,7 @@ impl Running {
         }
     }
 
-    /// Lets waiting senders go on as far as their links allow. No group may be dirty: all its entries must be in its log.
+    /// Gives waiting senders their turns at the links. No group may be dirty: all its entries must be in its log.
     pub(super) fn give_turns(&mut self) {
         while let Some((disk, turn)) = self.context.next_turn() {
             match turn {

@@ -30,23 +30,23 @@ use crate::time::Timestamp;
 
 const SILENCE_TIMEOUTS: u32 = 3;
 
-/// The disk does not fail for a lost replica before: a leader may yet call, or somebody may delete the volume.
+/// The grace period before a lost replica can fail its disk. A leader may yet make contact, or the volume be deleted.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A replica that has stopped, and is not dropped yet.
+/// A replica that has stopped because a page of its block map is lost, and is not dropped yet.
 pub(super) struct LostReplica {
     pub(super) status: GroupStatus,
     /// What is wrong with the disk, as a sentence.
     pub(super) reason: String,
     since: Timestamp,
-    /// A leader's term, and the first and last of its unbroken calls. A hibernating leader may make the first one late.
+    /// A leader's term, and the start and end of its unbroken contact. A hibernating leader may start late.
     calls: Option<(Term, Timestamp, Timestamp)>,
-    /// The voters that it knew. Any other leader may be from before a salvage, and have none of its data.
+    /// The voters that the replica knew. Any other leader may be from before a salvage, and have none of its data.
     voters: Vec<Member>,
 }
 
 impl Running {
-    /// Stops a replica whose page is lost; `what` says how.
+    /// Stops a replica that has lost a page of its block map. `what` describes the fault.
     pub(super) fn lose(&mut self, number: GroupId, what: &str) {
         let Some(status) = self.groups.get(&number).map(|group| group.status(&self.context)) else {
             return;
@@ -68,7 +68,7 @@ impl Running {
         members.voters.retain(|member| member.replica != replica);
         members.learners.retain(|member| member.replica != replica);
         members.replica_last = members.replica_last.max(replica);
-        // Nothing may be concluded from what it had, such as that a clone needs its source no more.
+        // Reset the status, so that nobody concludes from it that, for example, a clone no longer needs its source.
         (status.role, status.leader, status.base) = (Role::Follower, None, status.spec.base);
         (status.committed, status.applied, status.last) = (LogIndex(0), LogIndex(0), LogIndex(0));
         status.matched.clear();
@@ -85,7 +85,7 @@ impl Running {
         );
     }
 
-    /// A message has come for a group that has no replica here that runs.
+    /// Handles a Raft message for a group that does not run here. A leader's lasting contact drops a lost replica.
     pub(super) fn call_to_lost(&mut self, wire: &RaftMessage) {
         let (now, timeout): (Timestamp, Duration) = (self.context.now, self.context.config.timing.election_timeout());
         let is_led = |lost: &&mut LostReplica| {
@@ -106,7 +106,7 @@ impl Running {
         }
     }
 
-    /// Drops the group's lost replica for good, if it has one; gives the record that says so.
+    /// Drops the group's lost replica permanently, if it has one. Returns the ticket of the log record for that.
     pub(super) fn drop_lost(&mut self, number: GroupId) -> Option<Ticket> {
         let lost: LostReplica = self.lost.remove(&number)?;
         tracing::info!(group = %number, replica = %lost.status.replica, "dropped a replica that had lost a part of its map");
@@ -114,7 +114,7 @@ impl Running {
         Some(self.context.log.push(Record::GroupDropped(number)))
     }
 
-    /// Fails the disk if it needs a checkpoint that a lost replica forbids.
+    /// Fails the disk if it needs a checkpoint, which would overwrite a lost replica that may be the last copy.
     pub(super) fn tick_lost(&mut self) {
         let context = &mut self.context;
         let Some(lost) = self.lost.values().find(|lost| context.now.since(lost.since) >= TIMEOUT) else {

@@ -1,4 +1,4 @@
-//! Hands each read that the disk has ended to the part that asked for it.
+//! Dispatches each completed disk read to the part of the core that issued it.
 
 use cairn_api::ids::GroupId;
 
@@ -72,7 +72,7 @@ impl Running {
             | ReadPurpose::WriteBack { .. }
             | ReadPurpose::Collect(_)
             | ReadPurpose::DiscardedPages { .. } => {}
-            // After a failed lookup, the normal path needs the leaf, which a part of its page cannot give.
+            // After a failed lookup, the normal path needs the whole leaf, which a partial page cannot supply.
             ReadPurpose::Lookup { lookup, .. } if lookup.part.is_some() => {}
             ReadPurpose::Page(page)
             | ReadPurpose::Lookup {

@@ -11,8 +11,8 @@ use crate::event::{Command, CommandError, CommandId, CommandReply, DiskFault, Re
 use crate::maintenance::lost::take_findings;
 
 impl Running {
-    /// Asks for blocks that a read has not found on the disk: the other replicas of their volume, which may be a base of the one
-    /// that is read.
+    /// Starts the repair of a read's corrupt blocks from the replicas of the volume that stores them, which may be the
+    /// base of the clone that is read.
     pub(super) fn find_lost(&mut self, loss: &Loss, reader: GroupId, read: u64, piece: usize) {
         if let Some(home) = self.groups.get(&loss.group) {
             return home.find_lost(&mut self.context, loss, Consumer::Read { reader, read, piece });
@@ -37,7 +37,7 @@ impl Running {
         }
     }
 
-    /// A client learns of a loss only once that is durable. A replica that has stopped forbids checkpoints, so nobody waits then.
+    /// Holds back a client's read error until the loss is durable, unless a lost replica blocks checkpoints.
     fn unless_held(&mut self, ended: Ended) -> Option<Ended> {
         if let (Consumer::Read { reader, read, .. }, RepairOutcome::Lost { .. }) = (ended.consumer, &ended.outcome)
             && self.lost.is_empty()
@@ -74,7 +74,7 @@ impl Running {
                 self.lost_review.retry_soon(self.context.now);
                 Ok(CommandReply::Done)
             }
-            // A replica that receives a state is about to have other blocks.
+            // A replica that is receiving a state transfer is about to have other blocks, so it is not verified.
             RepairStep::Verify => Ok(CommandReply::Verified(
                 !group.is_staging() && self.verifier.ask(&self.context, number),
             )),

@@ -10,11 +10,11 @@ use crate::event::Report;
 use crate::gateway::Gateway;
 use crate::time::Timestamp;
 
-/// Longer than any failover, and than the wait for a former holder.
+/// A request counts as stalled after this long, which exceeds any failover and the wait for a former holder.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The timer for reporting volumes with stalled client requests.
 #[derive(Default)]
 pub(super) struct Stalls {
     next: Timestamp,

@@ -16,7 +16,7 @@ const WAKES_PER_TICK: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Reviews {
-    /// Whether this disk sheds leadership, and whether it is short of space.
+    /// As of the last tick: whether this disk sheds leadership, and whether it is nearly full.
     own: [bool; 2],
     /// Groups that wait for their turn to wake.
     due: BTreeSet<GroupId>,
@@ -27,7 +27,7 @@ impl Running {
         self.context.beats.tick();
         let mut done: Bound<GroupId> = Bound::Unbounded;
         let mut clones: Vec<GroupId> = Vec::new();
-        // Awake groups that follow each other in the map take one search together.
+        // A run of consecutive awake groups needs only one search of the map.
         while let Some(&first) = self.context.beats.awake().range((done, Bound::Unbounded)).next() {
             done = Bound::Excluded(first);
             let awake = self.groups.range_mut(first..);

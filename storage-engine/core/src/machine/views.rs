@@ -6,7 +6,7 @@ use super::Core;
 use crate::group::ReplicaView;
 
 impl Core {
-    /// A local replica, once the disk is read.
+    /// A view of the local replica of a group, once recovery has finished.
     pub fn replica(&self, group: GroupId) -> Option<ReplicaView<'_>> {
         self.running()?.groups.get(&group).map(ReplicaView)
     }

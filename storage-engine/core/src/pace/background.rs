@@ -7,8 +7,8 @@
 //! Over many windows, the share of slow requests is then at most 1%, unless even [`RATE_MIN`] is too much. A kind with fewer than
 //! [`REQUESTS_MIN`] in a window earns as if it had that many, or one outlier of an almost idle client would hold reads back for minutes.
 //!
-//! Each halving is followed by a pause. Small reads leave no calm moment even at the minimum, and without calm requests the baseline
-//! could not follow clients that have become slower by themselves.
+//! Each halving is followed by a pause. Small reads leave no calm moment even at the minimum, and without calm requests
+//! the baseline could not follow clients that have become slower for their own reasons.
 //!
 //! Until it is first halved, the rate doubles instead of growing by steps, so that a short backup is not spent on finding it.
 
@@ -16,41 +16,41 @@ use std::time::Duration;
 
 use crate::time::Timestamp;
 
-/// Bytes a second that are read whatever clients feel, pauses apart, so that a backup ends.
+/// The minimum rate of background reads in bytes per second, apart from pauses, so that a backup always finishes.
 const RATE_MIN: u64 = 1 << 20;
-/// Bytes a second at the start, and more after each window that allows it.
+/// The initial rate in bytes per second, and its additive increase after each window without slow requests.
 const RATE_STEP: u64 = 4 << 20;
-/// What a slow request costs. Every request earns 1.
+/// The credit that a slow client request costs. Every request earns 1.
 const SLOW_COST: i64 = 100;
-/// What a window earns at least: 40 IOPS.
+/// The least credit that a window earns, which corresponds to 40 IOPS.
 const REQUESTS_MIN: i64 = 10;
-/// After a halving.
+/// The pause of background reads after their rate is halved.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The bounds of a credit: how many slow requests a quiet past excuses, and how many must be made up for.
+/// The bounds of the credit: how many slow requests a quiet past excuses, and how many must be made up for.
 const CREDIT_MAX: i64 = 32 * SLOW_COST;
 const CREDIT_MIN: i64 = -8 * SLOW_COST;
-/// When nothing was read for so long, the rate starts again.
+/// After this long without background reads, the rate is reset.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
 
-/// What one kind of client request has felt.
+/// The recent latency record of one kind of client request.
 #[derive(Clone, Copy, Debug, Default)]
 struct Account {
-    /// What takes longer is slow.
+    /// The latency above which a request counts as slow.
     threshold: Duration,
-    /// Requests of this window, and the slow ones among them.
+    /// The number of requests in this window, of which `slow` were slow.
     all: i64,
     slow: i64,
     credit: i64,
 }
 
-/// See the module.
+/// The adaptive rate of a disk's background reads, driven by its clients' latency.
 #[derive(Debug)]
 pub(super) struct BackgroundRate {
     accounts: [Account; 3],
     bytes_per_s: u64,
     was_halved: bool,
     window_bytes: u64,
-    /// When the next read may start.
+    /// When the next background read may start.
     ready: Timestamp,
 }
 
@@ -67,20 +67,20 @@ impl Default for BackgroundRate {
 }
 
 impl BackgroundRate {
-    /// A client's request of the kind with this number has ended.
+    /// Records the latency of a client's request. `kind` is the index of its `Kind`.
     pub(super) fn served(&mut self, kind: usize, took: Duration) {
         let account: &mut Account = &mut self.accounts[kind];
         account.all += 1;
         account.slow += i64::from(took > account.threshold);
     }
 
-    /// The baseline of a kind is this, as its histogram rounds it up. The threshold is below the goal, to allow for that rounding and
-    /// for the slow requests that [`CREDIT_MIN`] forgives.
+    /// Sets the latency threshold from a kind's baseline, which its histogram rounds up. The threshold is below the
+    /// goal, to allow for that rounding and for the slow requests that [`CREDIT_MIN`] forgives.
     pub(super) fn set_baseline(&mut self, kind: usize, p99: Duration) {
         self.accounts[kind].threshold = p99 * 9 / 8;
     }
 
-    /// A window of this length has ended.
+    /// Adjusts the rate at the end of a measurement window.
     pub(super) fn end_window(&mut self, now: Timestamp, window: Duration) {
         let (mut is_felt, mut is_in_debt): (bool, bool) = (false, false);
         for account in &mut self.accounts {
@@ -90,7 +90,7 @@ impl BackgroundRate {
             is_felt |= balance < 0 && account.credit < 0;
             is_in_debt |= account.credit < 0;
         }
-        // A rate of which less than half is used has not been tried.
+        // Raise the rate only if at least half of it was used.
         let is_tried: bool = self.time_for(self.window_bytes) >= window / 2;
         let was_used: bool = std::mem::take(&mut self.window_bytes) > 0;
         if now.since(self.ready) >= FORGOTTEN_AFTER {
@@ -115,7 +115,7 @@ impl BackgroundRate {
         self.ready
     }
 
-    /// A read of so many bytes starts among clients.
+    /// Charges a background read of `bytes` against the rate, while the disk has clients.
     pub(super) fn charge(&mut self, now: Timestamp, bytes: u64) {
         self.window_bytes += bytes;
         self.ready = self.ready.max(now).after(self.time_for(bytes));

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-/// Buckets for each doubling.
+/// The number of buckets for each doubling of latency.
 const STEPS: u32 = 32;
-/// With so many samples all counts are halved, so that the last few thousand decide: some dozens of them are above the 99th percentile.
+/// Counts are halved at this many samples, so the last few thousand decide: dozens above the 99th percentile.
 const SAMPLES_MAX: u32 = 4096;
 
-/// See the module.
+/// A log-linear histogram of latencies, in which old samples decay.
 #[derive(Debug, Default)]
 pub(super) struct Histogram {
-    /// Up to the highest bucket that has a count.
+    /// The sample count of each bucket, up to the highest one that is not empty.
     counts: Vec<u32>,
     samples: u32,
 }
@@ -32,7 +32,7 @@ impl Histogram {
         }
     }
 
-    /// What 99 of 100 samples stay below; `None` without any.
+    /// The 99th percentile, rounded up; `None` without samples.
     pub(super) fn p99(&self) -> Option<Duration> {
         let mut above: u32 = 0;
         let bucket: usize = self.counts.iter().rposition(|count| {

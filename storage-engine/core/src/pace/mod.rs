@@ -19,29 +19,29 @@ use cairn_api::ids::GroupId;
 
 use crate::time::Timestamp;
 
-/// The depth of the token bucket. The time from a grant to its reply adds to it, or it would add to each pause.
-/// A longer silence earns nothing.
+/// The depth of the token bucket, as a time. The transfer's round trip is added, or that would lengthen each pause.
+/// After a longer idle time the bucket starts empty.
 const BURST: Duration = Duration::from_millis(50);
 
-/// When the next portion may be asked for, and who waits for it.
+/// The administrator's rate limit on a disk's rebuild traffic, and the admission of its incoming state transfers.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
     ready: Timestamp,
     binding_until: Timestamp,
     waiting: BTreeSet<GroupId>,
-    /// Those who have waited. Each may send one append, or the first would use up the rate every time.
+    /// Groups that have waited for the rate limit. Each may send one append, or the first would always use up the rate.
     turns: BTreeSet<GroupId>,
-    /// Who receives a state, and what its map takes at most.
+    /// The groups that are receiving a state transfer, each with the most memory that its block map will take.
     receiving: BTreeMap<GroupId, u64>,
 }
 
 impl Pace {
-    /// Whether more may be asked for now.
+    /// Whether the rate limit allows more rebuild traffic now.
     fn may_go_on(&self, now: Timestamp) -> bool {
         now >= self.ready
     }
 
-    /// The same for a group. If not, [`Self::take_due`] names it in time.
+    /// Whether the rate limit lets a group request more now. If not, [`Self::take_due`] returns the group when it may.
     pub(crate) fn admits(&mut self, group: GroupId, now: Timestamp) -> bool {
         if !self.may_go_on(now) {
             self.waiting.insert(group);
@@ -49,7 +49,7 @@ impl Pace {
         self.may_go_on(now)
     }
 
-    /// The same for a leader's append to a learner.
+    /// Whether the rate limit lets a leader send an append to a learner now.
     pub(crate) fn admits_append(&mut self, group: GroupId, now: Timestamp) -> bool {
         self.turns.contains(&group) || self.admits(group, now)
     }
@@ -64,8 +64,8 @@ impl Pace {
         now < self.binding_until
     }
 
-    /// Whether a group may begin to receive a state whose map takes so many bytes, with so many for maps (0: any number). It counts
-    /// from here on.
+    /// Admits a state transfer whose block map takes `map_bytes`, if all but the largest fit into `bytes_max` (0: no
+    /// limit). Returns whether it did.
     pub(crate) fn may_begin(&mut self, group: GroupId, map_bytes: u64, bytes_max: u64) -> bool {
         let others = self.receiving.iter().filter(|(other, _)| **other != group);
         let all = || others.clone().map(|(_, bytes)| *bytes).chain([map_bytes]);
@@ -77,22 +77,22 @@ impl Pace {
         may
     }
 
-    /// Forgets those who receive nothing any more.
+    /// Forgets the groups whose state transfers have ended.
     pub(crate) fn retain(&mut self, is_receiving: impl Fn(GroupId) -> bool) {
         self.receiving.retain(|group, _| is_receiving(*group));
     }
 
-    /// How many states are being received, or 1.
+    /// The number of incoming state transfers, but at least 1.
     pub(crate) fn receivers(&self) -> u64 {
         self.receiving.len().max(1) as u64
     }
 
-    /// The rate has changed: what came at the old one is not paid for any longer.
+    /// Clears the debt of earlier traffic, after the rate limit has changed.
     pub(crate) const fn forgive(&mut self, now: Timestamp) {
         self.ready = now;
     }
 
-    /// So many bytes came; `rate` bytes a second may, or as many as will if it is 0.
+    /// Charges `bytes` of rebuild traffic against a limit of `rate` bytes per second; 0 is unlimited.
     pub(crate) fn came(&mut self, now: Timestamp, bytes: u64, rate: u64, round_trip: Duration) {
         if let Some(nanos) = bytes.saturating_mul(1_000_000_000).checked_div(rate) {
             let from: Timestamp = if now.since(self.ready) > BURST + round_trip {
@@ -107,7 +107,7 @@ impl Pace {
         }
     }
 
-    /// Who waits no longer.
+    /// Takes the groups whose wait for the rate limit is over.
     pub(crate) fn take_due(&mut self, now: Timestamp) -> BTreeSet<GroupId> {
         if self.may_go_on(now) {
             self.turns.clone_from(&self.waiting);
@@ -117,7 +117,7 @@ impl Pace {
         }
     }
 
-    /// When somebody waits no longer.
+    /// When the groups that wait for the rate limit may continue, if there are any.
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         (!self.waiting.is_empty()).then_some(self.ready)
     }

@@ -13,8 +13,8 @@
 //! that the rebuild itself causes.
 //!
 //! # Background reads
-//! They have their own rate ([`super::background`]), by the same baseline. They are not clients, and no request beside them is calm.
-//! Their threshold is the lower one, so they give way to a rebuild, too.
+//! They have their own rate ([`super::background`]), by the same baseline. They are not clients, and no request beside
+//! them is calm. Their threshold is the lower one, so they yield to a rebuild, too.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,64 +25,64 @@ use super::background::BackgroundRate;
 use super::histogram::Histogram;
 use crate::time::Timestamp;
 
-/// Bytes a second that are moved whatever clients feel: a volume that lacks a replica is a danger to them, too.
+/// The minimum rebuild rate in bytes per second, whatever the clients' latency: a degraded volume endangers them too.
 const RATE_MIN: u64 = 8 << 20;
-/// Bytes a second more after a window that nobody felt: 100 MiB/s are reached in six seconds.
+/// The rate's increase after a window without slow requests, in bytes per second: it reaches 100 MiB/s in six seconds.
 const RATE_STEP: u64 = 4 << 20;
-/// Long enough for some hundred requests of one client.
+/// The measurement window, long enough for some hundred requests of one client.
 const WINDOW: Duration = Duration::from_millis(250);
-/// A disk has no clients when no request has ended for so long.
+/// A disk counts as having no clients when no request has completed for this long.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
-/// When nothing was moved for so long, the next rebuild begins slowly again.
+/// After this long without rebuild traffic, the next rebuild starts at the minimum rate again.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
-/// So long after it was begun a portion is in nobody's way any more.
+/// This long after rebuild or background I/O starts, it is assumed to no longer affect client requests.
 const CALM_AFTER: Duration = Duration::from_millis(10);
 
-/// What clients wait for. Each has latencies of its own.
+/// The kinds of client I/O whose latencies are tracked separately.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
     /// A read of this disk.
     Read,
-    /// A voter's entries on their way to this disk.
+    /// A voter's write of log entries to this disk.
     Append,
-    /// A write that is led here, on its way to a majority: the network is in it.
+    /// A write that is led here, until a quorum has it. This includes the network.
     Commit,
 }
 
 #[derive(Debug, Default)]
 struct Latencies {
     calm: Histogram,
-    /// What takes longer is slow; everything is while nothing was calm.
+    /// The latency above which a request counts as slow. It is 0 until there is a baseline, so all requests count.
     mark: Duration,
-    /// Requests of this window, and the slow ones among them.
+    /// The number of requests in this window, of which `slow` were slow.
     all: u64,
     slow: u64,
 }
 
-/// See the module.
+/// Limits a disk's rebuild traffic by AIMD on the latency of its clients.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
     latencies: [Latencies; 3],
-    /// Bytes a second beyond [`RATE_MIN`].
+    /// The current rate above [`RATE_MIN`], in bytes per second.
     rate_gained: u64,
     window_end: Timestamp,
-    /// Bytes that were paid for in this window.
+    /// The rebuild bytes that were charged in this window.
     window_bytes: u64,
-    /// From when on the disk has no clients, requests are calm, and more may be moved.
+    /// When the disk becomes idle, unless another client request completes.
     idle_from: Timestamp,
     calm_from: Timestamp,
     ready: Timestamp,
-    /// From when on its only clients are readers of snapshots.
+    /// When the live volumes become idle. Reads of snapshots do not count.
     volumes_idle_from: Timestamp,
-    /// In the order in which they came.
+    /// The groups that wait for the throttle, in order of arrival.
     waiting: VecDeque<GroupId>,
-    /// When a rebuild last moved anything.
+    /// The time of the last rebuild traffic.
     moved_at: Timestamp,
     background: BackgroundRate,
 }
 
 impl Throttle {
-    /// A client's request has ended.
+    /// Records the latency of a client's request that has completed.
     pub(crate) fn served(&mut self, kind: Kind, since: Timestamp, now: Timestamp) {
         let (latencies, took): (&mut Latencies, Duration) = (&mut self.latencies[kind as usize], now.since(since));
         if since >= self.calm_from {
@@ -97,7 +97,7 @@ impl Throttle {
         }
     }
 
-    /// A client reads a volume itself, not a snapshot.
+    /// Records that a client reads a live volume, not a snapshot.
     pub(crate) fn volume_read(&mut self, now: Timestamp) {
         self.volumes_idle_from = now.after(IDLE_AFTER);
     }
@@ -114,14 +114,14 @@ impl Throttle {
         RATE_MIN + self.rate_gained
     }
 
-    /// Time passes.
+    /// Adjusts the rates and the latency thresholds at the end of each measurement window.
     pub(crate) fn tick(&mut self, now: Timestamp) {
         if now < self.window_end {
             return;
         }
         self.window_end = now.after(WINDOW);
         let is_felt: bool = self.latencies.iter().any(|kind| kind.slow * 100 > kind.all);
-        // A rate of which less than half is used has not been tried.
+        // Raise the rate only if at least half of it was used.
         let is_tried: bool = self.time_for(self.window_bytes) >= WINDOW / 2;
         if now.since(self.moved_at) >= FORGOTTEN_AFTER {
             self.rate_gained = 0;
@@ -143,7 +143,7 @@ impl Throttle {
         Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.rate())
     }
 
-    /// Whether the group may move something now. If not, [`Self::take_due`] names it when it may ask again.
+    /// Whether the group may send or request rebuild data now. If not, [`Self::take_due`] returns it when it may retry.
     pub(crate) fn admits(&mut self, group: GroupId, now: Timestamp) -> bool {
         if now < self.ready && !self.waiting.contains(&group) {
             self.waiting.push_back(group);
@@ -151,7 +151,7 @@ impl Throttle {
         now >= self.ready
     }
 
-    /// Something is moved, of which so many bytes are paid for with time.
+    /// Records rebuild traffic, and charges `bytes` of it against the rate if the disk has clients.
     pub(crate) fn moved(&mut self, now: Timestamp, bytes: u64) {
         (self.moved_at, self.calm_from) = (now, now.after(CALM_AFTER));
         if bytes > 0 && self.has_clients(now) {
@@ -165,7 +165,7 @@ impl Throttle {
         self.background.ready()
     }
 
-    /// One of so many bytes starts.
+    /// Records the start of a background read, and charges it against its rate if the disk has clients.
     pub(crate) fn background_read(&mut self, now: Timestamp, bytes: u64) {
         self.calm_from = now.after(CALM_AFTER);
         if self.has_clients(now) {
@@ -173,7 +173,7 @@ impl Throttle {
         }
     }
 
-    /// Whose turn it is.
+    /// Takes the next waiting group, if the rate allows more rebuild traffic.
     pub(crate) fn take_due(&mut self, now: Timestamp) -> Option<GroupId> {
         if now >= self.ready {
             self.waiting.pop_front()
@@ -182,7 +182,7 @@ impl Throttle {
         }
     }
 
-    /// When it is somebody's.
+    /// When the next waiting group may continue, if there is one.
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         (!self.waiting.is_empty()).then_some(self.ready)
     }

@@ -7,21 +7,21 @@ use crate::time::Timestamp;
 
 /// Shorter trims never wait, because all entries of their volume would wait behind them.
 pub(crate) const LONG_TRIM_BLOCKS: u64 = 2048;
-/// For each block that leaves the volume.
+/// The time that a trim is charged for each block that it frees, in nanoseconds.
 const BLOCK_NANOS: u64 = 100;
-/// So much work is done without a pause.
+/// Trims may be charged this much time before they have to pause.
 const BURST: Duration = Duration::from_millis(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct TrimPace {
-    /// When the work so far is paid for.
+    /// The time up to which the trims so far have been charged.
     paid: Timestamp,
-    /// When the last pause ends.
+    /// When long trims may be applied again.
     resumes: Timestamp,
 }
 
 impl TrimPace {
-    /// A trim has freed so many blocks, or left them to a snapshot.
+    /// Charges a trim for the blocks that it has freed, or left to a snapshot.
     pub(crate) fn freed(&mut self, now: Timestamp, blocks: u64) {
         self.paid = self.paid.max(now).after(Duration::from_nanos(blocks * BLOCK_NANOS));
         if self.paid.since(now) > BURST {

@@ -1,4 +1,5 @@
-//! A leader's demand for free segments: the longest write that it has had to refuse.
+//! A leader's reservation of free segments (its *demand*) for the longest write that it has had to refuse, so that the
+//! write does not starve.
 //!
 //! The demand is queued on the leader's disk, and travels with appends and heartbeats to the followers' (`disk::space::waiters`).
 //! Shorter writes of the same volume leave it its space. If a minority cannot grant it for long, the write goes ahead without those
@@ -18,20 +19,20 @@ use crate::time::Timestamp;
 
 /// How long a write waits for a minority's garbage collection.
 const MINORITY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The wait at which the rank first rises: more than a heartbeat's period, so that all disks hear of each rank.
+/// The wait after which a demand's priority first rises. It exceeds the heartbeat interval, so all disks see each step.
 const RANK_MS: u128 = 250;
 
-/// Set in the rank for a follower that the quorum does not need.
+/// A flag in the `room_blocks` field of a leader's message: the quorum does not need the recipient.
 const DISPENSABLE: u64 = 1 << 63;
 
-/// By default nothing waits.
+/// The longest write of a volume that waits for free segments. By default there is none.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     blocks: u32,
     since: Timestamp,
     /// When a write of that length was last refused.
     asked: Timestamp,
-    /// A minority has exhausted its patience.
+    /// The wait for a minority's free space has timed out, so space on a quorum is enough.
     is_quorum_enough: bool,
 }
 
@@ -50,7 +51,7 @@ impl Waiting {
         self.blocks > 0 || self.is_quorum_enough
     }
 
-    /// The free blocks that a write needs: a shorter one leaves the demanded ones alone.
+    /// The free blocks needed to admit a write. One shorter than the waiting write must leave space for that too.
     pub(super) fn needed_for(&mut self, now: Timestamp, blocks: u64) -> u64 {
         let demanded: u64 = self.demand(now).blocks.into();
         if demanded == 0 {
@@ -66,7 +67,7 @@ impl Waiting {
         self.is_quorum_enough
     }
 
-    /// Ends the demand if its write is granted, and renews it otherwise.
+    /// Clears the reservation if the waiting write is admitted, and renews it otherwise.
     pub(super) fn note_answer(&mut self, context: &mut DiskContext, group: GroupId, blocks: u64, is_granted: bool) {
         let now: Timestamp = context.now;
         self.blocks = if is_granted {
@@ -80,14 +81,14 @@ impl Waiting {
 }
 
 impl Admission {
-    /// Puts the demand into a leader's message.
+    /// Adds the space that the leader's waiting write needs to an append or heartbeat.
     pub(super) fn tell_demand(&self, now: Timestamp, wire: &mut RaftMessage, may_overdraw: bool) {
         let Demand { blocks, rank } = self.waiting.demand(now);
         wire.free_blocks = blocks.into();
         wire.room_blocks = if may_overdraw { rank } else { rank | DISPENSABLE };
     }
 
-    /// Queues the demand in a leader's message.
+    /// On a follower, reserves the space that the leader's message demands for its waiting write.
     pub(in crate::group) fn hear_demand(&mut self, context: &mut DiskContext, wire: &RaftMessage) {
         let demand: Demand = Demand {
             blocks: u32::try_from(wire.free_blocks).unwrap_or(u32::MAX),

@@ -58,20 +58,20 @@ use crate::map::Missing;
 use crate::pace::trims::LONG_TRIM_BLOCKS;
 use crate::time::Timestamp;
 
-/// Writes that wait for collection are refused after so long without any of them being taken.
+/// Writes that wait for garbage collection fail after this long without any of them being admitted.
 const COLLECTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// The blocks at the start of a range of zeros in which freed data is looked for.
+/// How many blocks at the start of a trimmed or zeroed range are checked for data that it would free.
 const ZEROS_LOOKED_AT: u64 = 4096;
 /// What a replica remembers of the requests and entries that it has admitted or refused.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
-    /// Writes that find no room for new blocks.
+    /// The writes that are being refused because a disk has no capacity for new blocks.
     full: Option<Refused>,
-    /// Writes that wait for collection.
+    /// The writes that are being refused until garbage collection frees segments.
     crowded: Option<Refused>,
     waiting: Waiting,
     zeros: Unapplied,
-    /// What this replica's disk has no space for.
+    /// The space that this replica lacks on its disk in order to keep up with its leader.
     lack: Option<Lack>,
     may_overdraw: bool,
 }
@@ -91,7 +91,7 @@ impl Admission {
         self.may_overdraw
     }
 
-    /// The disk has no room for so many blocks that the replica needs to keep up.
+    /// Records that the disk lacks `blocks` of the space which the replica needs to keep up.
     fn lacks(&mut self, context: &DiskContext, of: Shortage, blocks: u64) {
         let since = context.now;
         let lack = self.lack.get_or_insert(Lack {
@@ -111,14 +111,14 @@ impl Admission {
             .note(context.config.disk, group, Waiter::CatchUp, needed);
     }
 
-    /// The disk has room for all that the replica needs.
+    /// Clears the shortage: the disk has all the space that the replica needs.
     pub(super) fn lacks_nothing(&mut self, context: &mut DiskContext, group: GroupId) {
         if self.lack.take().is_some() {
             context.tallies.set_starved(group, false);
         }
     }
 
-    /// Says once what keeps the replica behind, if that lasts.
+    /// Logs and counts, once, that a full disk has kept the replica behind for a while.
     pub(super) fn tick_lack(&mut self, context: &mut DiskContext, group: GroupId) {
         let disk = context.config.disk;
         if let Some(lack) = &mut self.lack
@@ -136,7 +136,7 @@ impl Admission {
         }
     }
 
-    /// Blocks for which the disk has had no room for long.
+    /// The free blocks that the replica lacks, once the shortage has lasted long enough to be reported; otherwise 0.
     pub(super) fn lacking_blocks(&self) -> u64 {
         self.lack
             .as_ref()
@@ -144,21 +144,21 @@ impl Admission {
     }
 }
 
-/// See the module.
+/// The longest wait of an iSCSI volume's writes on a full disk, well below the initiator's abort after 30 s.
 const ISCSI_FULL_WAIT: Duration = Duration::from_secs(5);
 
-/// Writes that find no room.
+/// A series of writes that were refused for lack of space.
 #[derive(Debug)]
 struct Refused {
-    /// The fewest blocks that one of them needed.
+    /// The size of the smallest refused write.
     blocks: u64,
     since: Timestamp,
     latest: Timestamp,
-    /// Blocks that were alive on this disk at the least since then.
+    /// The disk's live blocks when the wait began.
     live: u64,
 }
 
-/// Notes a write that finds no room on a disk with so many live blocks; whether they have waited for so long.
+/// Records a write that is refused for lack of space. Returns whether such writes have waited longer than `wait`.
 fn has_waited(refused: &mut Option<Refused>, blocks: u64, live: u64, now: Timestamp, wait: Duration) -> bool {
     let refused = refused.get_or_insert(Refused {
         blocks,
@@ -166,7 +166,7 @@ fn has_waited(refused: &mut Option<Refused>, blocks: u64, live: u64, now: Timest
         latest: now,
         live,
     });
-    // What was trimmed or deleted since may be room for it as soon as the other disks have told of it.
+    // Restart the wait after a pause, or if enough was freed here: the other disks may report that space soon.
     if now.since(refused.latest) > wait || live + blocks <= refused.live {
         (refused.since, refused.live) = (now, live);
     }
@@ -174,19 +174,19 @@ fn has_waited(refused: &mut Option<Refused>, blocks: u64, live: u64, now: Timest
     now.since(refused.since) > wait
 }
 
-/// A write of so many blocks was taken: those that wait with as few may hope again.
+/// A write of `blocks` was admitted. Ends the wait of refused writes if one of them was no larger.
 fn taken(refused: &mut Option<Refused>, blocks: u64) {
     refused.take_if(|refused| blocks >= refused.blocks);
 }
 
-/// Which of the ledger's accounts is exhausted.
+/// What a disk is short of: capacity for new blocks, or free segments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Shortage {
     Capacity,
     Segments,
 }
 
-/// What a replica cannot take for want of room on its disk.
+/// The space that a replica lacks on its disk in order to keep up.
 #[derive(Debug)]
 struct Lack {
     of: Shortage,
@@ -196,7 +196,7 @@ struct Lack {
 }
 
 impl Group {
-    /// Whether the disks of all members that count have room in this sense.
+    /// Whether `has_space` is true for the disks of all voters that count for admission, including a witness in use.
     pub(super) fn all_have(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
         self.all_data_have(context, &has_room)
             && self
@@ -205,7 +205,7 @@ impl Group {
                 .is_none_or(has_room)
     }
 
-    /// The same, without a witness.
+    /// Whether `has_space` is true for the disks of all data voters that are online and keep up.
     fn all_data_have(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
         let away_after = context.config.timing.election_timeout();
         self.members.applied().data_voters().all(|member| {
@@ -218,7 +218,7 @@ impl Group {
         })
     }
 
-    /// Whether this replica's disk has, and enough of the others' for a quorum.
+    /// Whether `has_space` is true for this replica's disk, and for enough other voters to form a quorum.
     fn quorum_has(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
         let away_after: Duration = context.config.timing.election_timeout();
         let rooms = self
@@ -228,7 +228,7 @@ impl Group {
             && rooms.filter(|room| has_room(*room)).count() >= self.members.applied().voters.len() / 2
     }
 
-    /// What the group's leader may count on of this disk. The meta group does not share.
+    /// The share of this disk's free space that the group's leader may use. The meta group may use all of it.
     pub(super) fn space_credit(&self, context: &DiskContext) -> Room {
         let mut credit: Room = if self.is_external() {
             context.room(true)
@@ -247,8 +247,8 @@ impl Group {
         credit
     }
 
-    /// What to answer to a write of so many blocks if there is no room for it now; `None` if there is. What is missing if leaves
-    /// are evicted that have to be looked at for that.
+    /// The reply to a write for which there is no space now; `None` if it is admitted. The error lists the evicted map
+    /// leaves that must be loaded to decide.
     pub(super) fn refuse_for_room(
         &mut self,
         context: &mut DiskContext,
@@ -270,7 +270,7 @@ impl Group {
 
     /// The answer to a request that would grow the volume beyond a disk's capacity.
     fn refuse_growth(&mut self, context: &mut DiskContext, blocks: u64) -> GatewayResult {
-        // What followers have said may be older than what has made room.
+        // Wait at least three heartbeats, because the followers' reports may predate a trim or deletion.
         let timing = &context.config.timing;
         let mut wait: Duration = context.config.limits.full_wait;
         if context.directives.is_iscsi_volume(self.spec.group) {
@@ -289,7 +289,8 @@ impl Group {
         refusal(is_overdue && grown.is_none_or(|grown| context.now.since(grown) > BIN_WAIT))
     }
 
-    /// The answer to a part of a restore for which a disk has no capacity. It waits only for the bin, since its worker can repeat it.
+    /// The reply to restored blocks for which a disk has no capacity. They wait only if the recycle bin can free some,
+    /// since the restore worker can retry.
     pub(super) fn refuse_restore(&mut self, context: &mut DiskContext, blocks: u64) -> Option<GatewayResult> {
         if self.all_have(context, |room| room.room_blocks >= blocks) {
             taken(&mut self.admission.full, blocks);
@@ -301,9 +302,10 @@ impl Group {
         })
     }
 
-    /// Asks the bin for so many blocks on the disks that lack them. Returns when it last grew on one of those, if it has data there.
+    /// Asks the recycle bin to free `blocks` on the disks that lack them. If it has data on any, returns the time of
+    /// the last deletion there.
     ///
-    /// What is sent and not confirmed is not subtracted here: a write that only waits for a confirmation needs no space.
+    /// Unconfirmed appends are not subtracted here: a write that only waits for a confirmation needs no space.
     pub(super) fn ask_bin(&self, context: &mut DiskContext, blocks: u64) -> Option<Timestamp> {
         if context.bin_waiters.is_bin_empty() {
             return None;
@@ -331,7 +333,7 @@ impl Group {
         grown
     }
 
-    /// The answer to a request that has to wait for garbage collection, if it has to.
+    /// The reply to a request that must wait for garbage collection; `None` if there are enough free segments.
     fn refuse_for_segments(&mut self, context: &mut DiskContext, blocks: u64) -> Option<GatewayResult> {
         if self.claim_free(context, blocks) {
             taken(&mut self.admission.crowded, blocks);
@@ -347,8 +349,8 @@ impl Group {
         )))
     }
 
-    /// Leaves away what the disk has no room for of the entries that a leader sends, and everything behind it. What the leader
-    /// says of entries before them still counts: it is how a replica with a full disk learns that these are committed.
+    /// Truncates a leader's append at the first entry for which the disk has no space. The rest of the message still
+    /// counts: that is how a replica with a full disk learns that earlier entries are committed.
     pub(super) fn cut_to_what_fits(&mut self, context: &mut DiskContext, wire: &mut RaftMessage) {
         if wire.entries.is_empty() {
             return;
@@ -403,7 +405,7 @@ impl Group {
         taken.saturating_sub(self.freed_by(context, &header).unwrap_or(0))
     }
 
-    /// Blocks that an entry frees at least. `None` while the leaves that tell are being read.
+    /// The least number of blocks that an entry frees. `None` while the map leaves needed to tell are being loaded.
     fn freed_by(&self, context: &mut DiskContext, header: &EntryHeader) -> Option<u64> {
         let (lba, blocks): (Lba, u64) = match header {
             EntryHeader::Write { lba, block_crcs, .. } => (*lba, block_crcs.len() as u64),
@@ -444,7 +446,7 @@ impl Group {
         let earlier: u64 = self.admission.zeros.growth(self.applied.index());
         let blocks: u64 = context.charge_for(earlier + own);
         if blocks > 0 {
-            // One at a time, so that each is charged against the map as it then is.
+            // Admit one at a time, so that each is charged against the map as it then is.
             if earlier > 0 {
                 return Some(GatewayResult::Retry);
             }
@@ -462,7 +464,8 @@ impl Group {
         None
     }
 
-    /// Puts the demand into a leader's message, and whether the quorum needs a recipient that is full.
+    /// Adds to a leader's message the space that its waiting write needs, and whether a full recipient may overdraw its
+    /// capacity because the quorum needs it.
     pub(super) fn tell_demand(&self, context: &DiskContext, wire: &mut RaftMessage) {
         let serves = |voter: &ReplicaId| {
             *voter != wire.to && self.is_live(context, *voter) && !self.follower_space.lacks_capacity(*voter)
@@ -473,14 +476,14 @@ impl Group {
         self.admission.tell_demand(context.now, wire, may_overdraw);
     }
 
-    /// Whether so many blocks may be proposed now. If not, they are demanded, and the caller is to ask again.
+    /// Whether the disks have free segments for a write of `blocks`. If not, they are reserved for a retry.
     pub(super) fn claim_free(&mut self, context: &mut DiskContext, blocks: u64) -> bool {
         let needed: u64 = self.admission.waiting.needed_for(context.now, blocks);
         let fits = |room: Room| room.free_blocks >= needed;
         let all_have: bool = self.all_have(context, fits);
         let is_quorum_enough: bool = self.admission.waiting.note_space(context.now, all_have);
         let is_granted: bool = all_have || (is_quorum_enough && self.quorum_has(context, fits));
-        // A write that is shorter than the demand does not change it.
+        // A write that is shorter than the reserved one does not change the reservation.
         if needed == blocks {
             self.admission
                 .waiting

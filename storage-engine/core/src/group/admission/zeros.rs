@@ -12,16 +12,16 @@ use cairn_format::entry::EntryHeader;
 
 use crate::map::{BlockMap, IndexSize, LEAF_SLOTS};
 
-/// The leaves that admitted trims may still have to empty: 2 GiB of data, which take 50 ms.
+/// The most map leaves that admitted trims may still have to empty: 2 GiB of data, which take 50 ms.
 const BACKLOG_LEAVES_MAX: usize = 1024;
 
-/// What the zeros that a leader has admitted may still add to its map.
+/// The work and map growth of the zero and trim entries that a leader has admitted but not applied.
 #[derive(Debug, Default)]
 pub(super) struct Unapplied {
     bytes: u64,
-    /// The last of their entries.
+    /// The index of the last admitted entry that can grow the map.
     index: u64,
-    /// The leaves that long ones cover, and the last of those entries.
+    /// The map leaves that admitted long trims cover. `long_index` is the last of their entries.
     leaves: usize,
     long_index: u64,
 }
@@ -43,7 +43,7 @@ impl Unapplied {
         if applied < self.index { self.bytes } else { 0 }
     }
 
-    /// The entries up to `index` may add so many bytes to the map.
+    /// Records that the entries up to `index` may grow the map by `bytes`.
     pub(super) const fn note_growth(&mut self, bytes: u64, index: u64) {
         (self.bytes, self.index) = (bytes, index);
     }

@@ -1,4 +1,5 @@
-//! The replies of a transfer that are not in the map yet. Their data goes to the log first, and a reply is staged once that is durable.
+//! The received replies of a state transfer that are not in the block map yet. Their data goes to the log first, and a
+//! reply is merged into the map (*staged*) once that is durable.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,35 +15,35 @@ use crate::group::lost::note_received;
 use crate::log::{Record, Ticket};
 use crate::map::{DiskBlock, LEAF_SLOTS, StagedRow};
 
-/// What a reply has of the state.
+/// How much of the volume's state a reply of a state transfer contains.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Extent {
-    /// All slots, and the data that the replica lacks.
+    /// All block map slots of its range, but only the data that the replica lacks.
     Slots,
-    /// All slots, and all data.
+    /// All block map slots of its range, with all their data.
     Full,
-    /// A witness's: only the slots that have changed.
+    /// Only the slots that have changed, which is all that a witness has.
     Changes,
 }
 
-/// One reply.
+/// One reply of a state transfer, waiting to be merged into the block map.
 pub(super) struct Batch {
-    /// The first address after it.
+    /// The first block address after the range that the reply covers.
     pub(super) end: u64,
     pub(super) extent: Extent,
-    /// By the number of their leaf.
+    /// The received block map rows, by leaf number.
     pub(super) rows: BTreeMap<u64, Vec<StagedRow>>,
     kept: Vec<KeptSlots>,
-    /// The rows with data that wait for a frame.
+    /// Rows whose data has no location on the disk yet, by the ticket of their log record.
     unplaced: BTreeMap<Ticket, Portion>,
-    /// Its last record, and a frame at or before that of its first.
+    /// The ticket of the reply's last log record. `sequence` is a log frame at or before its first record.
     last: Ticket,
     sequence: u64,
     cost_bytes: u64,
 }
 
 impl Batch {
-    /// The first leaf from `number` on of which the state keeps slots.
+    /// The first leaf from `number` on in which the receiver keeps some of its own slots, and the mask of those.
     pub(super) fn next_kept(&self, number: u64) -> Option<(u64, &SlotMask)> {
         let kept: &KeptSlots = self
             .kept
@@ -55,12 +56,12 @@ impl Batch {
             .and_then(|(next, slots)| (next == number).then_some(slots))
     }
 
-    /// Whether the state has nothing new in the leaves of this number, and has lost nothing there.
+    /// Whether the transferred state equals the receiver's own in this leaf.
     pub(super) fn is_unchanged(&self, number: u64) -> bool {
         self.kept(number) == Some(&SlotMask::ALL) && !self.rows.contains_key(&number)
     }
 
-    /// Whether staging needs the leaves of this number.
+    /// Whether merging this reply needs the map leaves of this number in memory.
     pub(super) fn touches(&self, number: u64) -> bool {
         match self.extent {
             Extent::Changes => self.rows.contains_key(&number),
@@ -80,31 +81,31 @@ impl Batch {
     }
 }
 
-/// In address order.
+/// The replies of a state transfer that wait to be merged into the block map, in address order.
 #[derive(Default)]
 pub(super) struct Batches {
     queue: VecDeque<Batch>,
-    /// The group's records are durable up to here.
+    /// The group's last log record that is durable.
     pub(super) durable: Ticket,
 }
 
 impl Batches {
-    /// What they take of the transfer's window.
+    /// The bytes that the waiting replies use of the transfer's flow-control window.
     pub(super) fn waiting_bytes(&self) -> u64 {
         self.queue.iter().map(|batch| batch.cost_bytes).sum()
     }
 
-    /// The first address after all of them.
+    /// The first block address after the waiting replies.
     pub(super) fn end(&self) -> Option<u64> {
         self.queue.back().map(|batch| batch.end)
     }
 
-    /// The log must be kept from this frame on: no map refers to their data yet.
+    /// The first log frame that must be kept, because it has received data that no map refers to yet.
     pub(super) fn first_frame(&self) -> Option<u64> {
         self.queue.front().map(|batch| batch.sequence)
     }
 
-    /// Adds a reply, and writes its data. Returns the bytes of that, or `None` if the log has no space for them.
+    /// Queues a reply, and writes its data to the log. Returns the bytes of data, or `None` if the log has no space.
     pub(super) fn push(
         &mut self,
         context: &mut DiskContext,
@@ -157,7 +158,7 @@ impl Batches {
         Some(bytes)
     }
 
-    /// The frame of a record was composed.
+    /// Records the disk block at which a log record's data was placed.
     pub(super) fn placed(&mut self, ticket: Ticket, block: DiskBlock) {
         for batch in &mut self.queue {
             if let Some(Portion { owner, rows }) = batch.unplaced.remove(&ticket) {
@@ -166,12 +167,12 @@ impl Batches {
         }
     }
 
-    /// The first, if its data is durable.
+    /// The first waiting reply, if its data is durable.
     pub(super) fn ready(&self) -> Option<&Batch> {
         self.queue.front().filter(|batch| batch.last <= self.durable)
     }
 
-    /// The first is in the map.
+    /// Drops the first reply, once it is merged into the map.
     pub(super) fn pop(&mut self) {
         self.queue.pop_front();
     }

@@ -33,31 +33,31 @@ use crate::map::BlockMap;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// The allowance is this part of the volume's data, as a divisor, within these bounds.
+/// Writers may outrun a catch-up by the volume's data divided by this, within the bounds below.
 const ALLOWANCE_PART: u64 = 16;
 const ALLOWANCE_BYTES_MIN: u64 = 2 << 20;
 const ALLOWANCE_BYTES_MAX: u64 = 1 << 30;
-/// What was written at the floor is made up for later, up to so much: deliveries come in bursts.
+/// The most that writers can owe a lagging member. They repay it later, because deliveries come in bursts.
 const DEBT_BYTES_MAX: u64 = 8 << 20;
-/// The floor is one of these parts of the writers' rate, as a divisor.
+/// Slowed writers keep at least their former rate divided by one of these.
 const FLOOR_PART: u64 = 8;
 const LOW_FLOOR_PART: u64 = 64;
-/// Bytes a second that the volumes of a disk keep together.
+/// The least write rate, in bytes per second, that slowing leaves to all volumes of a disk together.
 const DISK_FLOOR_MIN: u64 = 2 << 20;
-/// The floor clears the waiting writes in so many seconds: the kernel's NBD client reconnects after 10.
+/// Delayed writes are drained within this many seconds, because the kernel's NBD client reconnects after 10.
 const DELAY_S_MAX: u64 = 4;
 /// The longest pause between two writes of a remote gateway, which looks for another leader after 2 s without a reply.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// For so long a follower that is merely slower than the others may stay behind, so that bursts run at the speed of the quorum.
+/// How long a follower that is merely slow may lag before writes are slowed, so that bursts run at the quorum's speed.
 const SLOWNESS_TOLERATED: Duration = Duration::from_secs(60);
-/// Rates are averaged over about so many ticks.
+/// Rates are averaged over about this many ticks.
 const RATE_TICKS: u64 = 16;
-/// For so long after a delay, writes count as being slowed.
+/// For this long after a write was delayed, the volume counts as being slowed.
 const SLOWED_FOR: Duration = Duration::from_secs(2);
 
 type DelayedWrite = (Origin, EntryHeader, Bytes);
 
-/// A sum of bytes that decays with each tick.
+/// An exponentially decaying byte count, from which a recent rate is estimated.
 #[derive(Clone, Copy, Default)]
 struct Rate(u64);
 
@@ -72,12 +72,12 @@ impl Rate {
     }
 }
 
-/// Compares all that a member's disk is sent with all that this disk writes.
+/// Compares the traffic to a member's disk, of all volumes, with the write rate of the leader's disk.
 #[derive(Default)]
 struct Intake {
     link_bytes: Option<u64>,
     rate: Rate,
-    /// The highest, since slowed writers lower it.
+    /// The peak write rate of the leader's disk. The current one would understate it once writers are slowed.
     written_per_s: u64,
 }
 
@@ -91,44 +91,46 @@ impl Intake {
             .max(context.ledger.writers().bytes_per_s(context.config.timing.tick));
     }
 
-    /// Whether most of it is for other volumes, and half of it would leave all writers together above their floor.
+    /// Whether the link is fast but busy with other volumes: they take most of it, and half of it exceeds the
+    /// guaranteed rate of all writers.
     fn is_ample(&self, context: &DiskContext, own: Rate) -> bool {
         self.rate.0 / 2 > own.0 && self.rate.bytes_per_s(context) / 2 > self.written_per_s / FLOOR_PART
     }
 }
 
-/// A member that catches up.
+/// A leader's record of one member that is catching up.
 pub(super) struct Laggard {
     replica: ReplicaId,
     allowance_bytes: u64,
-    /// The allowance less the credit.
+    /// How far writes have outrun the data sent to the member. Writers are slowed once this exceeds `allowance_bytes`.
     spent_bytes: u64,
     rate: Rate,
-    /// A bit for each recent tick: whether its transfer waited for the leader's disk.
+    /// A bit for each recent tick: whether the member's state transfer was waiting for the leader's disk.
     reading_ticks: u16,
     intake: Intake,
-    /// The bytes a second down to which it may slow writers; `None` unless it takes more than that.
+    /// The write rate, in bytes per second, down to which writers may be slowed for this member. `None` unless it
+    /// receives faster than that.
     floor: Option<u64>,
-    /// Until then it counts as taking more. On a crowded link its turns are seconds apart.
+    /// Until then the member counts as receiving faster than `floor`. On a busy link its deliveries are seconds apart.
     above_floor_until: Timestamp,
-    /// Until then it slows nobody.
+    /// Until then no writes are slowed for this member.
     spares_until: Timestamp,
-    /// For [`super::truncate::Retention::overwritten`].
+    /// The member's backlog when a state transfer was last considered ([`super::truncate::Retention::overwritten`]).
     pub(super) considered_bytes: u64,
 }
 
-/// What a leader keeps to make its members' catch-up end.
+/// A leader's state for slowing writes, so that lagging members eventually catch up.
 #[derive(Default)]
 pub(crate) struct Convergence {
     laggards: Vec<Laggard>,
-    /// Of writes. It stands still while they are slowed.
+    /// The volume's unthrottled write rate. It is frozen while writes are slowed.
     free_rate: Rate,
     slowed_until: Timestamp,
-    /// A member that falls behind before this has relapsed, and its slowness is not tolerated.
+    /// A member that falls behind again before this time gets no grace period before writes are slowed.
     relapse_until: Timestamp,
-    /// When the floor admits the next write.
+    /// When the guaranteed minimum rate admits the next write.
     floor_ready: Timestamp,
-    /// Bounded by the gateway's window.
+    /// The writes that are being delayed. The gateway's window bounds their number.
     delayed: VecDeque<DelayedWrite>,
     delayed_bytes: u64,
     is_client_remote: bool,
@@ -157,7 +159,7 @@ impl Convergence {
                 .any(|laggard| laggard.floor.is_some() && laggard.spent_bytes > laggard.allowance_bytes)
     }
 
-    /// A member was sent so much of what it lacks.
+    /// Credits `bytes` that a lagging member was sent.
     pub(in crate::group) fn delivered(&mut self, replica: ReplicaId, bytes: u64) {
         if let Some(laggard) = self.laggards.iter_mut().find(|laggard| laggard.replica == replica) {
             laggard.spent_bytes = laggard.spent_bytes.saturating_sub(bytes / 2);
@@ -165,7 +167,7 @@ impl Convergence {
         }
     }
 
-    /// So much payload was proposed.
+    /// Charges the payload of a proposed write against all lagging members.
     pub(in crate::group) fn written(&mut self, context: &DiskContext, bytes: u64) {
         self.free_rate.0 += bytes * u64::from(!self.is_slowing(context.now));
         if self.laggards.is_empty() {
@@ -189,7 +191,7 @@ impl Convergence {
     }
 }
 
-/// What a leader knows of a member's catch-up, apart from its rates.
+/// The parts of a leader's state that decide whether writes are slowed for a lagging member.
 pub(super) struct Circumstances<'a> {
     pub(super) members: &'a Members,
     pub(super) follower_space: &'a FollowerSpace,
@@ -224,12 +226,12 @@ impl Convergence {
             .inspect(|(_, _, payload)| self.delayed_bytes -= payload.len() as u64)
     }
 
-    /// Forgets everything, and returns who waits for a delayed write.
+    /// Resets the state, and returns the senders of the delayed writes, which the caller must refuse.
     pub(super) fn stop_leading(&mut self) -> impl Iterator<Item = Origin> + use<> {
         std::mem::take(self).delayed.into_iter().map(|(origin, ..)| origin)
     }
 
-    /// Begins a tick. Returns the laggards so far, which count again only when they are kept ([`Self::keep`]).
+    /// Starts a tick, and takes out the lagging members. The caller returns those that still lag with [`Self::keep`].
     pub(super) fn tick(&mut self, now: Timestamp) -> Vec<Laggard> {
         if !self.is_slowing(now) {
             self.free_rate.tick();
@@ -237,7 +239,7 @@ impl Convergence {
         std::mem::take(&mut self.laggards)
     }
 
-    /// Takes a member's record out of `before`, or begins one, and sets its floor.
+    /// Takes a lagging member's record out of `before`, or creates one, and updates how far it may slow writers.
     pub(super) fn review(
         &self,
         context: &DiskContext,
@@ -260,7 +262,7 @@ impl Convergence {
         laggard
     }
 
-    /// Keeps a laggard that answers from this disk.
+    /// Keeps tracking a lagging member that is reachable on `disk`.
     pub(super) fn keep(&mut self, context: &DiskContext, mut laggard: Laggard, disk: DiskId) {
         laggard.intake.tick(context, disk);
         if context.now >= laggard.spares_until {

@@ -8,16 +8,16 @@ use cairn_api::units::{BLOCK_SIZE, Lba};
 use cairn_format::portion::{Portion, Row, RowContent};
 use cairn_format::superblock::Geometry;
 
-/// Of a segment, the part that one record's data takes at most, as a divisor: so much of it may be left over at its end.
+/// A record's data is at most a segment divided by this, which bounds the waste at the segment's end.
 const SEGMENT_PART: u64 = 16;
 
-/// Blocks of data of one record.
+/// The most data blocks that one log record of a state transfer carries.
 #[allow(clippy::cast_possible_truncation, reason = "a segment has at most 2^18 blocks")]
 pub(super) fn record_blocks(geometry: &Geometry) -> u32 {
     (geometry.segment_blocks() / SEGMENT_PART) as u32
 }
 
-/// Cuts a portion into some with at most so many blocks of data each.
+/// Splits a received portion into portions of at most `blocks_max` data blocks each.
 pub(super) fn cut(portion: Portion, mut data: Bytes, blocks_max: u32) -> Vec<(Portion, Bytes)> {
     if portion.data_blocks() <= blocks_max {
         return vec![(portion, data)];
@@ -51,7 +51,7 @@ pub(super) fn cut(portion: Portion, mut data: Bytes, blocks_max: u32) -> Vec<(Po
         .collect()
 }
 
-/// Leaves so many slots of data in a row, and gives the others.
+/// Truncates a data row to `slots`, and returns the remainder.
 fn split_off(row: &mut Row, slots: u32) -> Row {
     let mut rest = row.clone();
     if let (RowContent::Data(first), RowContent::Data(others)) = (&mut row.content, &mut rest.content) {

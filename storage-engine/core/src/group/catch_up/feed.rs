@@ -19,9 +19,9 @@ use crate::disk::DiskContext;
 use crate::event::{GroupSpec, Member};
 use crate::map::BlockMap;
 
-/// A new learner is given the log only if there are no more entries in it, and no more blocks in the volume.
+/// A new learner catches up from the log only if neither its entries nor the volume's blocks exceed this.
 const LITTLE: u64 = 1024;
-/// What a read counts for at least: disks limit IOPS as well as throughput.
+/// The throttle charges at least this for each read, because disks limit IOPS as well as throughput.
 const READ_BYTES_MIN: u64 = 16 << 10;
 
 /// A leader's view of how urgently each member needs to catch up.
@@ -54,21 +54,21 @@ impl<L: Fn(&DiskContext, ReplicaId) -> bool> Feed<'_, L> {
         }
     }
 
-    /// Whether an administrator keeps this replica from being rebuilt.
+    /// Whether an administrator's pause of rebuilds applies to this replica.
     pub(in crate::group) fn is_paused(&self, context: &DiskContext, replica: ReplicaId) -> bool {
         context.directives.are_rebuilds_paused()
             && !self.spec.is_external()
             && self.urgency(context, replica) != Urgency::Needed
     }
 
-    /// Whether the replica may be sent more now. If the throttle is in the way, the group is resumed when it is its turn.
+    /// Whether the rebuild throttle lets the replica be sent more now. If not, the group is resumed on its turn.
     pub(in crate::group) fn may_feed(&self, context: &mut DiskContext, replica: ReplicaId) -> bool {
         !self.is_paused(context, replica)
             && (self.urgency(context, replica) != Urgency::Normal
                 || context.throttle.admits(self.spec.group, context.now))
     }
 
-    /// It is sent so many bytes, which took so many reads.
+    /// Charges the rebuild throttle for `bytes` sent to the replica, which took `reads` disk reads.
     pub(in crate::group) fn fed(&self, context: &mut DiskContext, replica: ReplicaId, bytes: u64, reads: u64) {
         let is_charged: bool = self.urgency(context, replica) == Urgency::Normal;
         context
@@ -76,7 +76,7 @@ impl<L: Fn(&DiskContext, ReplicaId) -> bool> Feed<'_, L> {
             .moved(context.now, bytes.max(reads * READ_BYTES_MIN) * u64::from(is_charged));
     }
 
-    /// Whether the entries from `first` on are throttled: those to a learner, until it was sent all that is applied.
+    /// Whether the entries from `first` on count as rebuild traffic: they go to a learner, and are applied here.
     pub(in crate::group) fn is_fed(&self, replica: ReplicaId, first: u64, applied: u64) -> bool {
         first <= applied
             && !self.members.applied().is_voter(replica)
@@ -84,7 +84,7 @@ impl<L: Fn(&DiskContext, ReplicaId) -> bool> Feed<'_, L> {
             && !self.spec.is_external()
     }
 
-    /// Whether a learner that has nothing is to get the state rather than the log.
+    /// Whether an empty learner should get a state transfer rather than the whole log.
     pub(super) fn prefers_state(&self, context: &DiskContext, map: &BlockMap, applied: u64) -> bool {
         let is_empty = |learner: &Member| matched(self.node, learner.replica) == 0 && !learner.is_witness();
         self.members.applied().learners.iter().any(is_empty)

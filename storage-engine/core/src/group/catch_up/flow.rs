@@ -6,21 +6,21 @@ use cairn_format::peer::StreamGrant;
 
 use crate::time::Timestamp;
 
-/// A sender may put so much data into a reply, however little is left of the grant.
+/// A sender may put this much data into a reply, however little is left of the receiver's grant.
 pub(super) const REPLY_BYTES_MIN: u64 = 256 << 10;
-/// On a busy link a window covers two round trips, up to this.
+/// The upper limit of the time that a transfer's window covers, which is normally two round trips.
 const SPAN_MAX: Duration = Duration::from_millis(250);
 
-/// What a reply with so much data counts for against a grant. Without data it may still have as much metadata.
+/// What a reply is charged against the receiver's grant. The minimum accounts for its metadata.
 pub(super) fn reply_cost(data_bytes: u64) -> u64 {
     data_bytes.max(REPLY_BYTES_MIN / 2)
 }
 
-/// Measures the time from a grant to the first reply that needed it.
+/// Estimates a state transfer's round trip: the time from a grant to the first reply that needed it.
 #[derive(Default)]
 pub(super) struct RoundTrip {
     pub(super) mean: Duration,
-    /// The stream and its limit before that grant, and when that was sent.
+    /// The measurement in progress: the stream's previous grant, and when a higher one was sent.
     timed: Option<(StreamGrant, Timestamp)>,
 }
 

@@ -14,12 +14,12 @@ use crate::map::BlockMap;
 use crate::mutation::mutated;
 
 impl CatchUp {
-    /// Whether a state is being installed, or was and its record is not durable yet: until then raft-rs must not campaign.
+    /// Whether a received state is being installed and is not durable yet. raft-rs must not campaign meanwhile.
     pub(in crate::group) const fn is_installing(&self) -> bool {
         self.installing.is_some() || self.restoring.is_some()
     }
 
-    /// The offer that is being received, if everything that belongs to it is durable here.
+    /// The offer of the state transfer in progress, once all its data is durable here.
     pub(super) fn stored_offer(&self, context: &DiskContext, map: &BlockMap) -> Option<&CatchUpOffer> {
         let receiver = self.receiver.as_ref()?;
         let is_hasty: bool = mutated!(context.seeded, InstalledBeforeCheckpoint)
@@ -27,14 +27,14 @@ impl CatchUp {
         (receiver.is_stored || is_hasty).then_some(&receiver.offer)
     }
 
-    /// The ready of this number is durable. Returns whether that ends an installation.
+    /// Notes that the raft-rs `Ready` with this number is durable. Returns whether that completes an installation.
     pub(in crate::group) fn end_installation(&mut self, number: u64) -> bool {
         self.installing.take_if(|installing| *installing <= number).is_some()
     }
 }
 
 impl Transfers<'_> {
-    /// A checkpoint that has this transfer of the replica is durable.
+    /// Notes that a checkpoint is durable which has the replica's state transfer as far as `stored`.
     pub(crate) fn stored(&mut self, context: &mut DiskContext, stored: &Transfer) {
         if let Some(receiver) = &mut self.catch_up.receiver {
             receiver.is_stored = stored.completed().is_some() && self.map.transfer() == Some(stored);
@@ -42,10 +42,10 @@ impl Transfers<'_> {
         }
     }
 
-    /// Makes the received state the map's own, in the ready of this `number`. Returns that state, for the other parts.
+    /// Replaces the map's own state by the received one, in the raft-rs `Ready` with this `number`. Returns that state.
     ///
     /// # Panics
-    /// If raft-rs restores what was not staged: it is shown an offer only if everything is.
+    /// If raft-rs restores a state that was not fully received. It is shown an offer only after that.
     #[expect(
         clippy::expect_used,
         reason = "the invariant above; going on would diverge from the other replicas"
@@ -67,14 +67,14 @@ impl Transfers<'_> {
                 term,
                 have,
             });
-            // So that a checkpoint in progress does not count the entries of the log that goes.
+            // Discard the map, so that a checkpoint in progress does not count the entries of the replaced log.
             context.discard_map(group, std::mem::replace(self.map, BlockMap::new(0)));
         } else if state.is_witness(replica) {
             self.map.install_mirrored(have, &state);
         } else {
             self.map.install_transfer(&state);
             self.catch_up.book_transfer(context, group, self.map);
-            // Earlier releases cannot open the last one.
+            // Earlier releases cannot open the last checkpoint, which has the transfer.
             context.checkpoint_needs.request();
         }
         self.catch_up.installing = Some(number);
@@ -86,7 +86,7 @@ impl Transfers<'_> {
     }
 }
 
-/// raft-rs's form of an offer.
+/// Converts the offer of a state transfer to a raft-rs `MsgSnapshot`.
 pub(super) fn snapshot_message(offer: &CatchUpOffer) -> Message {
     let mut message: Message = Message::default();
     message.set_msg_type(MessageType::MsgSnapshot);

@@ -30,21 +30,21 @@ use crate::disk::{DiskContext, StateRow};
 use crate::event::DiskFault;
 use crate::time::Timestamp;
 
-/// Election time-outs after which a mark that nobody needs is dropped: long enough for a replica that was restarted to come back.
+/// Election timeouts after which an unused transfer snapshot is dropped: long enough for a receiver to restart.
 const MARK_PAUSE: u32 = 4;
 
-/// What a leader knows of those who are behind its log.
+/// A leader's record of the followers that need a state transfer.
 #[derive(Default)]
 pub(crate) struct Leading {
-    /// When it began to lead.
+    /// When this replica became the leader.
     pub(in crate::group) since: Timestamp,
-    /// When each was last offered a state, or asked for a portion.
+    /// When each follower was last offered a state, or requested a part of one.
     heard: BTreeMap<ReplicaId, Timestamp>,
-    /// How far each was when it last got further in the log.
+    /// Each lagging follower's matched index, and when that last advanced.
     matched: BTreeMap<ReplicaId, (u64, Timestamp)>,
-    /// When the mark was last needed.
+    /// When a follower last needed the transfer snapshot.
     needed: Timestamp,
-    /// Marks in a row that the log did not outlast.
+    /// The consecutive state transfers after which the log no longer had the entries that follow the state.
     outrun: u32,
 }
 
@@ -54,7 +54,7 @@ impl Leading {
         self.needed = now;
     }
 
-    /// A term of leading begins.
+    /// Resets the record for a new term of leadership.
     pub(in crate::group) fn begin(&mut self, now: Timestamp) {
         *self = Self {
             since: now,
@@ -65,7 +65,7 @@ impl Leading {
 }
 
 impl Group {
-    /// Sees to it that those who need a state can be offered one.
+    /// Prepares a state transfer for the followers for which raft-rs has asked for a snapshot.
     pub(in crate::group) fn serve_lagging(&mut self, context: &mut DiskContext) {
         let mut wanted = self.node.mut_store().take_snapshots_wanted();
         if wanted.is_empty() {
@@ -80,7 +80,7 @@ impl Group {
         if wanted.iter().all(|replica| self.feed().is_paused(context, *replica)) || !self.is_leader() {
             return;
         }
-        // Made before a learner came it is of no use to it; whoever uses it comes first.
+        // A snapshot from before a learner joined is useless to it, but is not replaced while another follower uses it.
         let is_of_use = |state: &VolumeState| wanted.iter().all(|replica| state.has_member(*replica));
         if !self.transfers().marked_state().is_some_and(is_of_use) && !self.is_mark_used(context) {
             self.transfers().drop_mark();
@@ -97,7 +97,8 @@ impl Group {
         self.catch_up.mark.is_some() && self.catch_up.leading.heard.iter().any(is_recent)
     }
 
-    /// The frame with the next entry, and how many times longer the log may be for it than for a lagging follower.
+    /// The log frame with the first entry that a state transfer's receiver needs next, and the factor by which the
+    /// disk's log may exceed its usual length to keep it.
     pub(crate) fn frame_behind_mark(&self) -> Option<(u64, usize)> {
         Some((
             self.node
@@ -107,7 +108,7 @@ impl Group {
         ))
     }
 
-    /// Time passes for a leader.
+    /// A leader's tick for lagging followers: times out state transfers, and drops an unused transfer snapshot.
     pub(in crate::group) fn tick_leading(&mut self, context: &mut DiskContext) {
         if !self.is_leader() {
             return;
@@ -134,7 +135,7 @@ impl Group {
                     is_needed |= !self.follower_space.is_stuck(replica, now);
                 }
             } else if replica != self.replica && progress.matched < held_from {
-                // On its way from the mark to where the log would begin without it, if it gets on at all.
+                // A follower that is replaying the log after a state transfer needs the mark while it makes progress.
                 let (matched, since) = self.catch_up.leading.matched.entry(replica).or_insert((0, now));
                 if progress.matched > *matched {
                     (*matched, *since) = (progress.matched, now);
@@ -144,7 +145,7 @@ impl Group {
             }
         }
         for replica in silent {
-            // Probed again, and if it is still behind, offered the state again.
+            // raft-rs probes the follower again, and offers it the state again if it is still behind.
             self.node.report_snapshot(replica.get(), SnapshotStatus::Failure);
         }
         if is_needed {
@@ -179,7 +180,7 @@ impl Group {
         }
     }
 
-    /// raft-rs sends its snapshot: only the offer leaves.
+    /// Sends the offer of a state transfer in place of raft-rs's `MsgSnapshot`. The follower then pulls the data.
     pub(in crate::group) fn send_offer(&mut self, context: &mut DiskContext, message: &Message) {
         let to = ReplicaId(message.to);
         self.discard_appends(context, to, 0);
@@ -198,13 +199,13 @@ impl Group {
             .or_else(|| self.transfers().marked_state().cloned())
             .filter(|state| state.index == index);
         let (Some(state), Some(disk)) = (state, self.address(to)) else {
-            // Dropped since. The state that raft-rs takes it for ends with the next tick.
+            // The snapshot was dropped meanwhile. The next tick takes the follower out of raft-rs's snapshot state.
             return;
         };
         if self.matched(to) >= index.get() && !self.is_external() {
-            // It has that state, and the log does not reach back to it. The next tick probes it again, for the next round.
+            // The follower has this state, but the log after it is gone. The next tick probes it for a newer transfer.
             self.catch_up.leading.heard.remove(&to);
-            // Only a voter makes another receiver go through the addresses again.
+            // Replacing the snapshot restarts other receivers' transfers, which is worth it only for a voter.
             if self.members.applied().is_voter(to) || !self.is_mark_used(context) {
                 self.catch_up.leading.outrun += 1;
                 self.transfers().drop_mark();
@@ -225,7 +226,8 @@ impl Group {
         context.send(disk, PeerMessage::CatchUpOffer(Box::new(offer)));
     }
 
-    /// Offers a witness the applied state, if that is mirrored. It has no blocks then, and needs no mark. Returns whether it did.
+    /// Offers a witness the applied state, if the data replicas have all of it. The transfer then carries no blocks,
+    /// and needs no snapshot. Returns whether the offer was sent.
     pub(in crate::group) fn offer_to_witness(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
         let applied: u64 = self.applied.index();
         let is_due: bool = self.is_leader()
@@ -257,7 +259,7 @@ impl Group {
         context.send(disk, PeerMessage::CatchUpOffer(Box::new(offer)))
     }
 
-    /// The state as of what is applied.
+    /// The volume's metadata as of the last applied entry; `None` if it has too many snapshots to transfer.
     fn applied_state(&self) -> Option<VolumeState> {
         if self.map.snapshot_count() > STATE_SNAPSHOTS_MAX {
             tracing::error!(group = %self.spec.group, "more snapshots than a state can name: delete some");
@@ -283,7 +285,7 @@ impl Group {
         })
     }
 
-    /// Reviews each member that catches up. A witness is sent almost nothing of what is written, and does not count.
+    /// Updates how far writes are slowed for each lagging member. A witness gets almost no payload, and does not count.
     fn tick_convergence(&mut self, context: &DiskContext) {
         let mut before: Vec<Laggard> = self.catch_up.convergence.tick(context.now);
         if !self.follower_space.is_any_catching_up() {
@@ -312,7 +314,7 @@ impl Group {
         }
     }
 
-    /// A member asks for portions of the state at the mark.
+    /// Handles a member's request for the next parts of a state transfer.
     pub(crate) fn catch_up_request(&mut self, context: &mut DiskContext, from: DiskId, request: CatchUpRequest) {
         let Some(replica) = self.members.replica_on(from) else {
             tracing::debug!(group = %self.spec.group, %from, "a stranger asks for the state");
@@ -334,7 +336,7 @@ impl Group {
         self.serve_streams(context);
     }
 
-    /// The leaves that a stream waits for may have been loaded.
+    /// Resumes the state transfer to `to`, which waited for map leaves to be loaded.
     pub(crate) fn resume_stream(&mut self, context: &mut DiskContext, to: ReplicaId) {
         self.catch_up.serving.resume(to);
         self.serve_streams(context);
@@ -349,7 +351,7 @@ impl Group {
                 .is_none_or(|mirrored| mirrored.index <= request.have)
     }
 
-    /// Begins the answers that grants, links and the throttle allow.
+    /// Starts the replies of state transfers that receivers' grants, links and the rebuild throttle allow.
     pub(in crate::group) fn serve_streams(&mut self, context: &mut DiskContext) {
         if self.catch_up.serving.count() > 0 {
             self.begin_answers(context);
@@ -387,13 +389,13 @@ impl Group {
             return false;
         };
         self.feed().fed(context, replica, bytes, reads);
-        // Before the read ends, or a lifted throttle would put a whole window of reads in front of the clients.
+        // Credit it before the read ends, or a lifted throttle would queue a whole window of reads ahead of clients.
         self.catch_up.convergence.delivered(replica, bytes);
         self.send_answers(context, place);
         true
     }
 
-    /// Data for an answer was read.
+    /// Handles data that was read from the disk for a state transfer: verifies it, and sends it or has it repaired.
     pub(crate) fn catch_up_read(
         &mut self,
         context: &mut DiskContext,
@@ -411,7 +413,8 @@ impl Group {
         }
     }
 
-    /// The repair of a row has ended. Lost blocks are sent as placeholders. Without a verdict the stream ends, and the peer asks again.
+    /// Handles the repair of corrupt blocks that a state transfer needs. Lost blocks are sent as placeholders. If no
+    /// peer has answered, the stream ends, and the receiver asks again.
     pub(in crate::group) fn catch_up_repaired(
         &mut self,
         context: &mut DiskContext,
@@ -436,7 +439,7 @@ impl Group {
         }
     }
 
-    /// Sends the answers that are complete at the front of a stream.
+    /// Sends the complete replies at the front of a state transfer's stream.
     fn send_answers(&mut self, context: &mut DiskContext, place: usize) {
         while let Some(replica) = self.catch_up.serving.ready_for(place) {
             let urgency: Urgency = self.feed().urgency(context, replica);

@@ -11,23 +11,23 @@ use super::super::storage::OfferedState;
 use super::{CatchUp, Transfers};
 use crate::map::Marked;
 
-/// See the module.
+/// A leader's private snapshot at one log index, which it keeps as the source of state transfers.
 pub(crate) struct Mark {
     pub(super) state: VolumeState,
-    /// Its blocks with data, snapshots included.
+    /// The number of data blocks in the state, including those of its snapshots.
     pub(super) blocks: u64,
     marked: Marked,
 }
 
 impl CatchUp {
-    /// The state at the mark, whose snapshot may have been deleted since.
+    /// The metadata of the transfer snapshot. Its blocks may be gone, if they were a user's snapshot that was deleted.
     pub(in crate::group) fn mark_state(&self) -> Option<&VolumeState> {
         self.mark.as_ref().map(|mark| &mark.state)
     }
 }
 
 impl<'a> Transfers<'a> {
-    /// Begins to keep the applied state. The previous mark must have been dropped.
+    /// Takes the private snapshot for state transfers at the applied index. The previous one must have been dropped.
     pub(super) fn make_mark(&mut self, state: VolumeState, members: ConfState) {
         let index: LogIndex = state.index;
         let Some(marked) = self.map.mark(index) else { return };
@@ -41,7 +41,7 @@ impl<'a> Transfers<'a> {
         self.catch_up.mark = Some(Mark { state, blocks, marked });
     }
 
-    /// Ends keeping it.
+    /// Deletes the private snapshot for state transfers, if there is one.
     pub(in crate::group) fn drop_mark(&mut self) {
         self.log.offer(None);
         if let Some(mark) = self.catch_up.mark.take() {
@@ -49,7 +49,7 @@ impl<'a> Transfers<'a> {
         }
     }
 
-    /// The state that is kept. It is not any longer if a user's snapshot kept it and was deleted.
+    /// The metadata of the transfer snapshot. Drops that first if it relied on a user's snapshot which was deleted.
     pub(super) fn marked_state(mut self) -> Option<&'a VolumeState> {
         if self
             .catch_up

@@ -136,20 +136,20 @@ pub(crate) use receive::REPLY_ROOM_BLOCKS;
 /// A replica's side of state transfers, as their source or their target.
 #[derive(Default)]
 pub(crate) struct CatchUp {
-    /// The state that is kept for replicas that are behind the log.
+    /// On a leader, the private snapshot that state transfers are served from.
     mark: Option<mark::Mark>,
     serving: serve::Serving,
     leading: lead::Leading,
     convergence: converge::Convergence,
-    /// The state that this replica receives, being behind the leader's log.
+    /// The state transfer that this replica is receiving, because it is behind the leader's log.
     receiver: Option<receive::Receiver>,
-    /// A state that was received and that raft-rs has taken, until its next ready.
+    /// A completed state transfer that raft-rs has accepted, until its next `Ready` installs it.
     restoring: Option<receive::Receiver>,
-    /// The ready in which a state was installed that is not durable yet.
+    /// The number of the raft-rs `Ready` that installed a received state, until that is durable.
     installing: Option<u64>,
     /// The disk had no space for a leader's state beside the replica's own.
     is_crowded_out: bool,
-    /// The offer for which the replica is to give its own state up.
+    /// An offered state for which the replica has to discard its own, because the disk cannot store both.
     renewal: Option<CatchUpOffer>,
     floor: Option<EntryId>,
 }
@@ -162,7 +162,7 @@ impl CatchUp {
         }
     }
 
-    /// The entry that a replica must reach again after it has given its own state up.
+    /// If the replica has discarded its state for a transfer: the entry that it must reach before it may campaign.
     pub(super) const fn floor(&self) -> Option<EntryId> {
         self.floor
     }
@@ -171,12 +171,12 @@ impl CatchUp {
         self.mark.is_some()
     }
 
-    /// Whether it pulls a state from a leader.
+    /// Whether the replica is receiving a state transfer.
     pub(crate) const fn is_receiving(&self) -> bool {
         self.receiver.is_some()
     }
 
-    /// The offer for which the replica is to begin anew.
+    /// Takes the offered state for which the replica has to discard its own and restart empty.
     pub(crate) const fn take_renewal(&mut self) -> Option<CatchUpOffer> {
         self.renewal.take()
     }
@@ -213,7 +213,7 @@ impl CatchUp {
         self.convergence.backlogs(context, node)
     }
 
-    /// Forgets the stream of one member, or of all.
+    /// Ends the outgoing state transfer to one member, or to all with `None`.
     pub(super) fn end_streams(&mut self, context: &mut DiskContext, only: Option<ReplicaId>) {
         self.serving.end(context, only);
     }
@@ -261,7 +261,7 @@ impl Group {
         }
     }
 
-    /// Whether it has given its state up, and has not reached the one that it did so for.
+    /// Whether the replica has discarded its state for a transfer, and has not caught up since.
     pub(super) const fn is_renewed(&self) -> bool {
         self.catch_up.floor.is_some()
     }
@@ -270,7 +270,7 @@ impl Group {
         self.catch_up.is_staging(&self.map)
     }
 
-    /// It is the group's turn at the throttle.
+    /// Resumes the group's state transfers, in and out, when the rebuild throttle gives it a turn.
     pub(crate) fn resume_catch_up(&mut self, context: &mut DiskContext) {
         self.transfers().ask_next(context);
         self.serve_streams(context);
@@ -280,14 +280,14 @@ impl Group {
         Recovered::left_of(self.spec, &self.node.raft, self.map, state)
     }
 
-    /// Forgets the first entry, so that a learner that has nothing is offered the state.
+    /// Drops the log's first entry if a state transfer suits an empty learner better, so that raft-rs asks for one.
     pub(super) fn prefer_state(&mut self, context: &DiskContext) {
         if self.feed().prefers_state(context, &self.map, self.applied.index()) {
             self.node.mut_store().truncate_front(BASE + 1);
         }
     }
 
-    /// Forgets the entries that need not be kept. A state machine outside says itself where its log may be cut (`group::compaction`).
+    /// Compacts a volume's Raft log. The meta group's is compacted only on command (`group::compaction`).
     pub(super) fn truncate_log(&mut self, context: &DiskContext) {
         if context.config.limits.log_kept_max != 0
             && !self.is_external()
@@ -298,7 +298,7 @@ impl Group {
         }
     }
 
-    /// Proposes a client's write, now or when the members that catch up allow it.
+    /// Proposes a client's write, or delays it so that a lagging member can catch up.
     pub(super) fn write_or_delay(
         &mut self,
         context: &mut DiskContext,
@@ -320,14 +320,14 @@ impl Group {
         }
     }
 
-    /// Leadership has ended.
+    /// Answers the delayed writes with `NotLeader`, after leadership has ended.
     pub(super) fn refuse_delayed_writes(&mut self, context: &mut DiskContext) {
         for origin in self.catch_up.convergence.stop_leading() {
             self.refuse_not_leading(context, origin);
         }
     }
 
-    /// A leader offers a state to this replica.
+    /// Handles a leader's offer of a state transfer to this replica.
     pub(crate) fn offered(&mut self, context: &mut DiskContext, disk: DiskId, mut offer: CatchUpOffer) {
         let is_cut: bool = offer.state.size_blocks == 0;
         let is_own = offer.to == self.replica && is_cut == self.is_external() && self.hears(offer.from, disk);
@@ -341,7 +341,7 @@ impl Group {
             return;
         }
         if self.needs_no(state.last()) {
-            // raft-rs tells the leader how far the log goes: it restores nothing.
+            // The log already leads to that state. raft-rs restores nothing, and tells the leader its position.
             return self.step_raft(snapshot_message(&offer));
         }
         if !self.prepare_for_changes(context, &mut offer) {
@@ -365,8 +365,9 @@ impl Group {
         self.transfers().ask_next(context);
     }
 
-    /// A witness offers only the changes since its mirrored entry, so the replica must have applied that, and nothing of another state.
-    /// Returns whether the offer can be taken, and completes its count of blocks.
+    /// A witness offers only the changes since the last entry that the data replicas share. The receiver must have
+    /// applied that entry, and have no other transfer in its map. Returns whether the offer can be taken, and corrects
+    /// its count of blocks.
     fn prepare_for_changes(&mut self, context: &mut DiskContext, offer: &mut CatchUpOffer) -> bool {
         let Some(mirrored) = offer.mirrored else { return true };
         if self.applied.index() < mirrored.index.get() && self.needs_no(mirrored) {
@@ -379,7 +380,7 @@ impl Group {
         self.transfers().admit_changes(context, offer)
     }
 
-    /// Whether the log leads to the state that ends with this entry.
+    /// Whether this replica's log has or has passed the entry, so that a state transfer up to it is unnecessary.
     fn needs_no(&self, EntryId { index, term }: EntryId) -> bool {
         let log = &self.node.raft.raft_log;
         index.get() <= log.committed || log.match_term(index.get(), term.get())
@@ -390,15 +391,15 @@ impl Group {
         self.is_external() || self.node.raft.raft_log.committed == self.applied.index()
     }
 
-    /// Shows raft-rs the offer, if everything that belongs to it is durable here.
+    /// Passes the offer of a state transfer to raft-rs, once all its data is durable here.
     pub(super) fn try_install(&mut self, context: &mut DiskContext) {
         let Some(offer) = self.catch_up.stored_offer(context, &self.map) else {
             return;
         };
-        // What was handed to the disk before belongs to the log that goes: raft-rs must not hear of it after the new one.
+        // Pending writes belong to the log that is replaced, and raft-rs must not see them complete afterwards.
         let is_quiet =
             self.persistence.is_idle() && self.is_map_at_rest() && !self.catch_up.is_installing() && !self.is_leader();
-        // A leader of a later term offers the state anew, and is then the one to be answered.
+        // A leader of a later term repeats the offer, and must be the one that gets the answer.
         if !is_quiet || offer.term.get() < self.term() {
             return;
         }
@@ -411,12 +412,12 @@ impl Group {
         }
     }
 
-    /// raft-rs has taken the offer: the state is this replica's from here on. Gives the record that says so.
+    /// Installs the received state that raft-rs has accepted. Returns the ticket of its log record.
     pub(super) fn install(&mut self, context: &mut DiskContext, index: u64, number: u64) -> Ticket {
         let (group, replica, have) = (self.spec.group, self.replica, LogIndex(self.applied.index()));
         let state: VolumeState = self.transfers().install(context, replica, have, number);
         assert_eq!(state.index, LogIndex(index), "raft-rs restores what was received");
-        // All of it is contained in the state.
+        // The state includes the effect of all entries up to its index.
         self.applied = Applied::new(index, state.term.get());
         self.comparing.install(index);
         self.reads.note_installation();
@@ -431,7 +432,7 @@ impl Group {
         ticket
     }
 
-    /// Time passes: what was asked for and did not come is asked for again.
+    /// The tick of a state transfer's receiver: abandons a transfer that is not needed, and repeats lost requests.
     pub(super) fn tick_receiver(&mut self, context: &mut DiskContext) {
         if !self.is_staging() {
             return;

@@ -13,13 +13,13 @@ use cairn_format::transfer::END;
 use crate::map::{BlockMap, Content, LEAF_SLOTS, Owner, Piece};
 use crate::mutation::{Seeded, mutated};
 
-/// Bytes of rows after which an answer ends: a leaf more still fits what a message may have. Rows that become masks count too, because
-/// they take as long to look at.
+/// A reply ends after this many bytes of rows, so that one more leaf still fits into a message. Rows that become masks
+/// count too, because they take as long to scan.
 const ANSWER_ROWS_BYTES_MAX: usize = REPLY_PORTIONS_BYTES_MAX / 4;
-/// Leaves that are looked at for one answer: many of them may have nothing that was there at the mark.
+/// The most map leaves that are scanned for one reply. Many may contribute nothing to the transferred state.
 const ANSWER_LEAVES_MAX: usize = KEPT_MAX;
 
-/// A row of an answer; where its data is on the disk, and what was read of it.
+/// A block map row of a reply, with the location of its data on the disk, and the data once it is read.
 pub(super) struct Planned {
     owner: LogIndex,
     pub(super) row: Row,
@@ -27,14 +27,14 @@ pub(super) struct Planned {
     pub(super) data: Option<Bytes>,
 }
 
-/// What an answer is to hold.
+/// The content of one reply of a state transfer, before its data is read.
 #[derive(Default)]
 pub(super) struct AnswerPlan {
     pub(super) rows: Vec<Planned>,
     pub(super) kept: Vec<KeptSlots>,
-    /// Of data.
+    /// The number of data blocks in the reply.
     pub(super) blocks: u64,
-    /// Where the next one begins; `None` if there is nothing more.
+    /// The address at which the next reply starts; `None` if this is the last.
     pub(super) next: Option<Lba>,
 }
 
@@ -50,8 +50,8 @@ impl AnswerPlan {
         }
     }
 
-    /// Takes out the rows of a leaf that a receiver with exactly the state at `have` does not need. It leaves the slots of its own
-    /// snapshots where they are, and finds those of the head by their addresses.
+    /// Removes the rows of a leaf that a receiver at exactly the index `have` already has. It keeps the slots of its
+    /// own snapshots in place, and a mask tells it which slots of the live volume to keep.
     fn leave_out_known(&mut self, number: u64, have: LogIndex, rows: &mut Vec<Planned>) {
         let mut slots: SlotMask = SlotMask::default();
         let is_known =
@@ -74,7 +74,7 @@ impl AnswerPlan {
     }
 }
 
-/// The answer that begins at `at`. A leaf that would make it too long is left to the next, or, if it is the first, cut.
+/// Plans the reply that starts at `at`. A leaf that does not fit is left to the next, or split if it is the first.
 pub(super) fn plan(
     map: &BlockMap,
     request: &CatchUpRequest,
@@ -129,7 +129,7 @@ fn data_blocks(rows: &[Planned]) -> u64 {
     rows.iter().map(|planned| u64::from(planned.row.data_blocks())).sum()
 }
 
-/// What the state has in a range of one leaf. A witness has only what has changed, and must not send what is obsolete.
+/// The rows of the transferred state in a range of one leaf. A witness has only changes, and must omit obsolete ones.
 fn rows_of(map: &BlockMap, request: &CatchUpRequest, range: Range<u64>) -> Vec<Planned> {
     let (number, first) = (range.start / LEAF_SLOTS, range.start % LEAF_SLOTS);
     let origin = number * LEAF_SLOTS;
@@ -155,7 +155,7 @@ fn planned(owner: LogIndex, origin: u64, piece: &Piece<'_>, request: &CatchUpReq
     let birth = LogIndex(piece.birth);
     let end = origin + piece.range().end as u64;
     let is_there = match birth {
-        // Filled from a base, in the order of the blocks.
+        // Birth 0 marks blocks copied from a clone's base, which happens in address order.
         LogIndex(0) => end <= request.filled_blocks,
         birth => birth <= request.have,
     };
@@ -180,7 +180,7 @@ fn planned(owner: LogIndex, origin: u64, piece: &Piece<'_>, request: &CatchUpReq
     }
 }
 
-/// The portions of rows, each with its data in one piece: the receiver writes it as it comes.
+/// Groups rows into portions, each with its data in one buffer, which the receiver can write to its log unchanged.
 pub(super) fn portions_of(rows: Vec<Planned>) -> Vec<(Portion, Bytes)> {
     let mut owned: BTreeMap<LogIndex, Vec<Planned>> = BTreeMap::new();
     for planned in rows {

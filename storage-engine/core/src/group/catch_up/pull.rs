@@ -25,12 +25,13 @@ use crate::event::Report;
 use crate::map::{LEAF_SLOTS, StagedRow};
 use crate::mutation::mutated;
 
-/// Under the administrator's limit, and under the throttle, the window is what arrives in so long. More would come in bursts.
+/// Under the administrator's rate limit, or the adaptive throttle, the window covers this much time at that rate. A
+/// larger one would cause bursts.
 const LIMITED_SPAN: Duration = Duration::from_millis(20);
 const THROTTLED_SPAN: Duration = Duration::from_millis(5);
 
 impl Receiver {
-    /// Only a learner gives way to its disk's clients. A voter cannot know whether writes wait for it; its leader does.
+    /// Whether the transfer yields to local clients. A voter's does not, since writes may be waiting for it.
     fn is_throttled(&self) -> bool {
         self.urgency == Urgency::Normal
             && self
@@ -41,7 +42,7 @@ impl Receiver {
                 .any(|learner| learner.replica == self.offer.to)
     }
 
-    /// The administrator's limit in bytes a second, or 0.
+    /// The administrator's limit on this transfer in bytes per second; 0 for none.
     fn rate_limit(&self, context: &DiskContext) -> u64 {
         if self.urgency == Urgency::Needed {
             0
@@ -50,7 +51,7 @@ impl Receiver {
         }
     }
 
-    /// The request for what comes next, with nothing granted yet; `None` if all has come.
+    /// The request for the next range of the state, with an empty window; `None` if everything has been received.
     fn request(&mut self, context: &DiskContext, transfer: &Transfer) -> Option<CatchUpRequest> {
         let at: u64 = Some(self.batches.end().unwrap_or(transfer.staged.end)).filter(|at| *at != END)?;
         let known: Prefix = transfer
@@ -80,7 +81,7 @@ impl Receiver {
         })
     }
 
-    /// What may be in flight now. If a rate is in the way, the group is resumed in time.
+    /// The bytes that the sender may have in flight now. If a rate limit makes that 0, the group is resumed later.
     fn open_bytes(&self, context: &mut DiskContext) -> u64 {
         let limit: u64 = self.rate_limit(context);
         if limit != 0 && !context.catch_up.admits(self.offer.group, context.now) {
@@ -111,7 +112,7 @@ impl Receiver {
         }
     }
 
-    /// A reply that ends at this address was taken.
+    /// Advances the transfer past an accepted reply that ends at the address `end`.
     fn advance(&mut self, end: Lba, bytes: u64) {
         self.bytes += bytes;
         if let Some(OpenRequest { request, .. }) = &mut self.asked
@@ -127,7 +128,7 @@ impl Receiver {
 }
 
 impl Transfers<'_> {
-    /// Grants what may come now, and repeats a grant that has not been used up.
+    /// Requests more of a state transfer as far as the window allows, and repeats a request that may have been lost.
     pub(super) fn ask_next(&mut self, context: &mut DiskContext) {
         if self.yield_space(context, true) {
             return;
@@ -144,7 +145,7 @@ impl Transfers<'_> {
         let is_old =
             |asked: &OpenRequest| context.now.since(asked.sent_at) >= context.config.timing.election_timeout() / 4;
         let is_repeat_due: bool = receiver.asked.as_ref().is_some_and(is_old);
-        // A stream ends with its link. The answer to a request for one reply announces streams again.
+        // A stream ends when its link breaks. The reply to a single request then announces streams again.
         receiver.asked.take_if(|asked| {
             asked
                 .request
@@ -175,7 +176,7 @@ impl Transfers<'_> {
         }
     }
 
-    /// A portion of the state has come, or the word that there is no such state.
+    /// Handles a reply of a state transfer: a part of the state, or the notice that the sender has dropped it.
     pub(crate) fn take_reply(&mut self, context: &mut DiskContext, from: DiskId, reply: CatchUpReply) {
         let Some(receiver) = self
             .catch_up
@@ -234,13 +235,13 @@ impl Transfers<'_> {
     }
 }
 
-/// Whether the leaves of a mask are in the range of its reply. Staging checks the slots of a partial one.
+/// Whether a mask of kept slots lies within the range of its reply. Staging checks the slots of a partial leaf.
 fn is_within(KeptSlots { leaves, slots }: &KeptSlots, at: Lba, end: Lba) -> bool {
     let slack: u64 = if *slots == SlotMask::ALL { 0 } else { LEAF_SLOTS - 1 };
     leaves.start * LEAF_SLOTS + slack >= at.0 && leaves.end * LEAF_SLOTS - slack <= end.0
 }
 
-/// Whether a portion can be one of the state, in the range that was asked for.
+/// Whether a received portion is consistent with the offered state, and lies within the requested range.
 fn is_sound(portion: &Portion, state: &VolumeState, range: std::ops::Range<Lba>) -> bool {
     let size = match portion.owner {
         LogIndex(0) => Some(state.size_blocks),

@@ -18,45 +18,45 @@ use crate::event::CatchUpStatus;
 use crate::log::Record;
 use crate::time::Timestamp;
 
-/// What a block takes at most in a map.
+/// The most memory that one block takes in a block map.
 const SLOT_BYTES: u64 = 16;
-/// What an answer takes on the disk as a rule: its data, and headers.
+/// The typical disk space of one reply of a state transfer, in blocks: its data and its headers.
 pub(crate) const REPLY_ROOM_BLOCKS: u64 = 256 + 64;
-/// A transfer without a leader for so long gives its reservation and its turn to others. What it has staged stays.
+/// After this long without a leader, a transfer releases its reserved space and its turn. Its received data stays.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// A request whose replies are awaited. Its address is that of the next one.
+/// The state transfer request in flight. Its address advances to that of the next expected reply.
 pub(super) struct OpenRequest {
     pub(super) request: CatchUpRequest,
     pub(super) sent_at: Timestamp,
 }
 
-/// The part of a transfer that does not outlive the process. The rest is in the map.
+/// The in-memory state of an incoming state transfer. What must survive a restart is in the block map.
 pub(crate) struct Receiver {
-    /// The last offer of this state, and the disk that it came from.
+    /// The latest offer of the state that is being received. `source` is the disk that sent it.
     pub(super) offer: CatchUpOffer,
     pub(super) source: DiskId,
     /// When the last offer or reply came.
     pub(super) heard: Timestamp,
-    /// The sender has it no more: the next offer will be of another one.
+    /// The sender has dropped this state, so the next offer will be of another one.
     pub(super) is_gone: bool,
-    /// Ask for all data next: something that the sender took for known is not here.
+    /// Whether the next request asks for all data, because a block that the sender left out is missing here.
     pub(super) in_full: bool,
     pub(super) asked: Option<OpenRequest>,
-    /// The number of the last stream.
+    /// The id of the last stream that was requested.
     pub(super) stream_last: u64,
     pub(super) round_trip: RoundTrip,
-    /// As the last reply said.
+    /// How urgent the transfer is, according to the sender's last reply.
     pub(super) urgency: Urgency,
     pub(super) batches: Batches,
     /// A durable checkpoint has all blocks of the state.
     pub(super) is_stored: bool,
-    /// Bytes of data that came.
+    /// The bytes of data received so far.
     pub(super) bytes: u64,
 }
 
 impl CatchUp {
-    /// How far the transfer is, for people.
+    /// The progress of the incoming state transfer, for status output.
     pub(in crate::group) fn transfer_status(&self, map: &BlockMap) -> Option<CatchUpStatus> {
         let (receiver, transfer): (&Receiver, &Transfer) = self.receiver.as_ref().zip(map.transfer())?;
         let size_blocks: u64 = receiver.offer.state.size_blocks.max(1);
@@ -110,7 +110,7 @@ impl Transfers<'_> {
         true
     }
 
-    /// Gives a silent leader up, and asks again for what did not come.
+    /// Stops receiving from a leader that has timed out, and repeats requests that may have been lost.
     pub(super) fn tick(&mut self, context: &mut DiskContext) {
         self.catch_up
             .receiver
@@ -119,7 +119,7 @@ impl Transfers<'_> {
         self.ask_next(context);
     }
 
-    /// If it cannot begin now, the leader repeats the offer.
+    /// Starts receiving an offered state. If that is not possible yet, the leader will repeat the offer.
     fn begin_receiving(
         &mut self,
         context: &mut DiskContext,

@@ -44,8 +44,8 @@ use crate::map::BlockMap;
 use crate::mutation::mutated;
 
 impl Recovered {
-    /// The replica without anything but its number, its term and its vote. `floor` is the last entry of the state for which it gave its
-    /// own up.
+    /// An empty replica that keeps only this one's id, term and vote. `floor` is the last entry of the offered state
+    /// for which it discards its own.
     pub(crate) fn renewed(self, floor: EntryId) -> Self {
         let mut hard_state: HardState = self.log.hard_state().clone();
         hard_state.set_commit(BASE);
@@ -56,7 +56,7 @@ impl Recovered {
         }
     }
 
-    /// What is left of the replica when it begins anew.
+    /// What remains of a replica that discards its state in favour of the offered `state`.
     pub(super) fn left_of(spec: GroupSpec, raft: &Raft<GroupLog>, mut map: BlockMap, state: &VolumeState) -> Self {
         let mut found = Self::empty(spec, ReplicaId(raft.id));
         let mut hard_state = HardState::default();
@@ -73,8 +73,8 @@ impl Recovered {
 }
 
 impl Transfers<'_> {
-    /// Whether the replica is to give its own state up for the one that is offered: what it has received beside its own had to be given
-    /// up for want of room, and would have to be again.
+    /// Whether the replica must discard its own state for the offered one: an earlier transfer was abandoned because
+    /// both did not fit, and this one would be too.
     pub(super) fn is_to_renew(&self, context: &DiskContext, offer: &CatchUpOffer) -> bool {
         let room: u64 = context.room_to_catch_up(self.spec.group, self.admission.may_overdraw());
         let own = self.map.space().stored();
@@ -84,7 +84,7 @@ impl Transfers<'_> {
     }
 }
 
-/// Whether the others can do without this replica's state. If not, it asks to be demoted.
+/// Whether the group can do without this replica's data. If a witness relies on it, it asks to be demoted first.
 pub(super) fn may_renew(witnessing: &mut Witnessing, context: &DiskContext, offer: &CatchUpOffer) -> bool {
     let voters: &[Member] = &offer.state.voters;
     let is_needed: bool = has_witness(voters) && voters.iter().any(|voter| voter.replica == offer.to);
@@ -95,21 +95,22 @@ pub(super) fn may_renew(witnessing: &mut Witnessing, context: &DiskContext, offe
 }
 
 impl CatchUp {
-    /// All up to here is applied.
+    /// Lifts the restrictions on a replica that had discarded its state, once it has applied up to its `floor`.
     pub(in crate::group) fn note_floor(&mut self, context: &mut DiskContext, applied: u64) {
         context
             .checkpoint_needs
             .request_if(self.floor.take_if(|floor| floor.index.get() <= applied).is_some());
     }
 
-    /// Whether the sender of a request for a vote may have it as far as the floor is concerned.
+    /// Whether a candidate's log is recent enough for the vote of a replica that may have discarded its own state.
     pub(in crate::group) fn is_above_floor(&self, wire: &RaftMessage) -> bool {
         self.floor
             .is_none_or(|floor| (wire.log_term, wire.index) >= (floor.term, floor.index))
     }
 
-    /// A heartbeat tells a follower to commit what it once confirmed. After a renewal it no longer has that. During a transfer it does
-    /// not need it, and applying it would roll the transfer back.
+    /// Lowers a heartbeat's commit index, which assumes that the follower still has what it once acknowledged. One that
+    /// has discarded its state does not. And during a state transfer, applying those entries would roll the transfer
+    /// back.
     pub(in crate::group) fn hold_commit_back(&self, log: &RaftLog<GroupLog>, map: &BlockMap, wire: &mut RaftMessage) {
         if wire.kind == RaftKind::Heartbeat && map.transfer_target().is_some() {
             wire.commit = wire.commit.min(LogIndex(log.committed));
@@ -118,7 +119,7 @@ impl CatchUp {
         }
     }
 
-    /// Whether the next tick would let the replica campaign, which it must not.
+    /// Whether the next tick would start a campaign of a replica that has discarded its state, which must not campaign.
     pub(in crate::group) fn may_not_campaign(&self, raft: &Raft<GroupLog>) -> bool {
         self.floor.is_some()
             && raft.state != StateRole::Leader

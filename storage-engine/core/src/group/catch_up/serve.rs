@@ -24,12 +24,12 @@ use crate::disk::{DiskContext, Origin, ReadPurpose, StateRow, blocks_match};
 use crate::map::{BlockMap, DiskRun};
 use crate::time::Timestamp;
 
-/// Data of one answer, unless more snapshots than it has blocks have one at one address.
+/// The most data in one reply, unless more than 256 snapshots have different blocks at one address.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
-/// Answers that a stream begins in one turn: each may have to look at thousands of leaves.
+/// The most replies that are started in one poll, since each may scan thousands of map leaves.
 pub(super) const ANSWERS_AT_ONCE: usize = 4;
 
-/// An answer whose data is being read.
+/// A reply of a state transfer whose data is being read from the disk.
 struct StateAnswer {
     serial: u64,
     at: Lba,
@@ -43,19 +43,19 @@ impl StateAnswer {
     }
 }
 
-/// What one member has asked for. A request without a grant is a stream of one reply.
+/// An outgoing state transfer to one member. A request without a window grant is a stream of one reply.
 struct Stream {
     to: DiskId,
     replica: ReplicaId,
-    /// The latest.
+    /// The member's latest request, with its current window.
     request: CatchUpRequest,
     since: Timestamp,
-    /// Where the next answer begins; `None` at the end.
+    /// The address at which the next reply starts; `None` after the last.
     at: Option<Lba>,
-    /// What the answers so far count for against the grant.
+    /// The bytes that the replies so far have used of the receiver's grant.
     sent_bytes: u64,
     answers: VecDeque<StateAnswer>,
-    /// It is postponed until leaves are loaded.
+    /// Whether the stream waits for evicted map leaves to be loaded.
     is_paging: bool,
 }
 
@@ -65,7 +65,7 @@ impl Stream {
             Some((own, other)) => {
                 own.id == other.id && (self.request.mark, self.request.have) == (request.mark, request.have)
             }
-            // A request for one reply is repeated whether the reply was lost or is only slow.
+            // A single request is also repeated if its reply is only slow, so a repeat does not restart it at once.
             None => {
                 self.request == *request
                     && (self.at.is_some()
@@ -82,7 +82,7 @@ impl Stream {
     }
 }
 
-/// An answer that a stream's grant allows.
+/// The next reply of a state transfer, which the receiver's window allows.
 pub(super) struct DueAnswer {
     place: usize,
     pub(super) to: DiskId,
@@ -91,7 +91,7 @@ pub(super) struct DueAnswer {
     at: Lba,
 }
 
-/// One stream for each member that pulls.
+/// A leader's outgoing state transfers, one stream for each receiver.
 #[derive(Default)]
 pub(crate) struct Serving {
     streams: Vec<Stream>,
@@ -113,7 +113,7 @@ impl Serving {
             .any(|stream| stream.replica == replica && !stream.answers.is_empty())
     }
 
-    /// An answer, with the place of its stream.
+    /// Finds a pending reply by its serial number, with the index of its stream.
     fn answer(&mut self, serial: u64) -> Option<(usize, &mut StateAnswer)> {
         self.streams.iter_mut().enumerate().find_map(|(place, stream)| {
             Some((place, stream.answers.iter_mut().find(|answer| answer.serial == serial)?))
@@ -124,7 +124,7 @@ impl Serving {
         self.streams.len()
     }
 
-    /// Raises the limit of the member's stream, or begins another one in its place.
+    /// Handles a member's request: widens the window of its stream, or replaces that by a new one.
     pub(super) fn take_request(
         &mut self,
         context: &mut DiskContext,
@@ -159,14 +159,14 @@ impl Serving {
         }
     }
 
-    /// The leaves that a member's stream waits for may have been loaded.
+    /// Lets the stream to `to` retry, because the map leaves that it waits for may have been loaded.
     pub(super) fn resume(&mut self, to: ReplicaId) {
         self.streams
             .iter_mut()
             .for_each(|stream| stream.is_paging &= stream.replica != to);
     }
 
-    /// Forgets the stream of one member, or of all.
+    /// Ends the stream to one member, or to all with `None`.
     pub(super) fn end(&mut self, context: &mut DiskContext, only: Option<ReplicaId>) {
         for stream in self
             .streams
@@ -179,12 +179,12 @@ impl Serving {
         }
     }
 
-    /// The stream at this place has had its turn at the throttle.
+    /// Moves the stream at this index, and those before it, to the back of the round robin.
     pub(super) fn end_turn(&mut self, place: usize) {
         self.streams.rotate_left(place + 1);
     }
 
-    /// The next answer of the stream at this place, if its grant allows one.
+    /// The next reply of the stream at this index, if the receiver's window allows one.
     pub(super) fn due(&self, place: usize) -> Option<DueAnswer> {
         let stream: &Stream = &self.streams[place];
         let is_before_end = |at: &Lba| stream.request.stream.is_none_or(|grant| at.0 < grant.end);
@@ -201,7 +201,7 @@ impl Serving {
         })
     }
 
-    /// Plans an answer and begins to read it. Returns its bytes and the number of reads, or `None` if it waits for leaves.
+    /// Plans a reply and starts its disk reads. Returns its bytes and reads, or `None` if it waits for map leaves.
     pub(super) fn begin_answer(
         &mut self,
         context: &mut DiskContext,
@@ -217,7 +217,7 @@ impl Serving {
             at,
         } = due;
         let granted: u64 = self.streams[place].granted_bytes();
-        // Whatever the rate, a client's request may have to wait behind one answer.
+        // Keep replies small on a disk with clients: whatever the rate, their requests may queue behind one.
         let bytes_max: u64 = if context.throttle.has_clients(context.now) {
             REPLY_BYTES_MIN
         } else {
@@ -253,7 +253,7 @@ impl Serving {
         Some((bytes, reads))
     }
 
-    /// Checks data that was read for a row, and returns it, or else what has to be repaired. `None` if the answer is not awaited.
+    /// Verifies a row's data from the disk. The error is what to repair. `None` if its reply was cancelled.
     pub(super) fn verify(&mut self, group: GroupId, row: StateRow, data: Option<Bytes>) -> Option<Result<Bytes, Loss>> {
         let planned: &Planned = &self.answer(row.serial)?.1.plan.rows[row.place];
         let RowContent::Data(crcs) = &planned.row.content else {
@@ -272,13 +272,13 @@ impl Serving {
         })
     }
 
-    /// The member that awaits this row.
+    /// The member that the reply with this row is for.
     pub(super) fn recipient(&mut self, row: StateRow) -> Option<ReplicaId> {
         let (place, _) = self.answer(row.serial)?;
         Some(self.streams[place].replica)
     }
 
-    /// Adds the data of a row. Returns the place of its stream.
+    /// Stores the data of a row in its pending reply. Returns the index of its stream.
     pub(super) fn complete_row(&mut self, row: StateRow, data: Bytes) -> Option<usize> {
         let (place, answer) = self.answer(row.serial)?;
         answer.plan.rows[row.place].data = Some(data);
@@ -286,13 +286,13 @@ impl Serving {
         Some(place)
     }
 
-    /// The member of the stream at this place, if its first answer is complete.
+    /// The receiver of the stream at this index, if the first pending reply has all its data.
     pub(super) fn ready_for(&self, place: usize) -> Option<ReplicaId> {
         let stream: &Stream = &self.streams[place];
         (stream.answers.front()?.missing == 0).then_some(stream.replica)
     }
 
-    /// Sends that answer.
+    /// Sends the first pending reply of the stream at this index.
     pub(super) fn send_first(&mut self, context: &mut DiskContext, place: usize, urgency: Urgency) {
         let stream: &mut Stream = &mut self.streams[place];
         let Some(answer) = stream.answers.pop_front() else {
@@ -308,7 +308,7 @@ impl Serving {
     }
 }
 
-/// The reply to a request for a state that is not kept.
+/// The reply to a request for a state that this replica no longer keeps.
 pub(super) fn gone(request: &CatchUpRequest) -> PeerMessage {
     reply(request, request.at, Urgency::Normal, Vec::new(), CatchUpOutcome::Gone)
 }

@@ -21,7 +21,7 @@ use crate::map::BlockMap;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// A leader repeats its offer after an election timeout without a request.
+/// A receiver counts as leaderless after this long without an offer. A leader repeats it every election timeout.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl CatchUp {
@@ -39,7 +39,7 @@ impl CatchUp {
         }
     }
 
-    /// Brings the ledger up to date.
+    /// Updates the disk's space accounting with what the group's state transfer reserves or pins.
     pub(in crate::group) fn book_transfer(&self, context: &mut DiskContext, group: GroupId, map: &BlockMap) {
         context.ledger.book_transfer(group, self.booking(map));
     }
@@ -50,7 +50,7 @@ impl Transfers<'_> {
         self.catch_up.book_transfer(context, self.spec.group, self.map);
     }
 
-    /// The blocks to charge for receiving a state, if the disk has the space.
+    /// The capacity to reserve for receiving the offered state, in blocks; `None` if the disk lacks the space.
     pub(super) fn admit_transfer(&mut self, context: &mut DiskContext, offer: &CatchUpOffer) -> Option<u64> {
         self.book(context);
         let charged: u64 = self.map.blocks_in_all() - self.catch_up.booking(self.map).surplus_blocks;
@@ -69,7 +69,7 @@ impl Transfers<'_> {
                 lacking,
                 lacking + context.room(false).room_blocks,
             );
-            // Hours of work are not thrown away for a passing shortage.
+            // Abandon the transfer, which may be hours of work, only if the shortage lasts and nothing is being freed.
             if self.admission.lacking_blocks() > 0 && !context.is_freeing() {
                 self.abandon_transfer(context);
             }
@@ -85,8 +85,8 @@ impl Transfers<'_> {
         Some(charged.min(self.map.lasting_blocks()).max(blocks))
     }
 
-    /// Gives surplus back if the disk is beyond its capacity, or with `may_overdraw` beyond its overdraft. Returns whether the transfer
-    /// has to pause.
+    /// Frees the blocks that only a state transfer pins, if the disk is over its capacity, or with `may_overdraw` over
+    /// its overdraft. Returns whether the transfer has to pause.
     pub(crate) fn yield_space(&mut self, context: &mut DiskContext, may_overdraw: bool) -> bool {
         if !context.is_beyond_capacity(may_overdraw) || self.catch_up.booking(self.map).surplus_blocks == 0 {
             self.catch_up.is_crowded_out &= self.map.transfer_target().is_none() || context.is_beyond_capacity(false);
@@ -100,7 +100,7 @@ impl Transfers<'_> {
             .as_ref()
             .map_or(self.started, |receiver| receiver.heard);
         let is_led: bool = context.now.since(heard) < OFFER_TIMEOUT;
-        // Merging frees space, and so does an installation.
+        // Just pause: merging a deleted snapshot frees space, and so does installing a complete transfer.
         if self.map.is_merging()
             || context.is_freeing()
             || (is_led && self.map.transfer().and_then(Transfer::completed).is_some())
@@ -114,7 +114,7 @@ impl Transfers<'_> {
         true
     }
 
-    /// The offer that has just come, if the transfer has paused for it.
+    /// The offer that has just arrived, if the transfer is paused until the replica discards its own state for it.
     pub(super) fn renewal_in_place(&self, context: &DiskContext) -> Option<CatchUpOffer> {
         let is_due: bool = self.catch_up.is_crowded_out
             && !context.is_freeing()
@@ -132,7 +132,7 @@ impl Transfers<'_> {
         )
     }
 
-    /// The map has changed: gives a mark up that no longer fits, and brings the ledger up to date.
+    /// After a change of the map, drops a transfer snapshot that no longer fits, and updates the space accounting.
     pub(in crate::group) fn settle_space(&mut self, context: &mut DiskContext) {
         if self.catch_up.has_mark() {
             self.yield_space(context, true);

@@ -10,24 +10,24 @@ use crate::log::Ticket;
 use crate::map::{BlockMap, DiskBlock, DiskRun, LEAF_SLOTS, Mismatch, Missing, StagedRow};
 
 impl CatchUp {
-    /// Whether a state is being received, or a part of one is in the map.
+    /// Whether a state transfer is being received, or has left a partial state in the map.
     pub(super) fn is_staging(&self, map: &BlockMap) -> bool {
         self.receiver.is_some() || self.restoring.is_some() || map.transfer().is_some()
     }
 
-    /// The first frame that may have received data which is not in the map yet.
+    /// The first log frame that may have received data which is not in the map yet.
     pub(crate) fn first_unstaged_frame(&self) -> Option<u64> {
         self.receiver.as_ref()?.batches.first_frame()
     }
 
-    /// A portion's frame was composed.
+    /// Records the disk block at which the log has placed received data.
     pub(crate) fn portion_placed(&mut self, ticket: Ticket, payload_block: u64) {
         if let Some(receiver) = &mut self.receiver {
             receiver.batches.placed(ticket, DiskBlock(payload_block));
         }
     }
 
-    /// Records up to `ticket` are durable.
+    /// Notes that the received data in log records up to `ticket` is durable.
     pub(in crate::group) const fn portions_durable(&mut self, ticket: Ticket) {
         if let Some(receiver) = &mut self.receiver {
             receiver.batches.durable = ticket;
@@ -44,7 +44,7 @@ impl CatchUp {
 }
 
 impl Transfers<'_> {
-    /// Stops receiving, and returns the map to the replica's own state, unless raft-rs has taken the received one already.
+    /// Stops a state transfer, and rolls the map back to the old state, unless raft-rs has accepted the new one.
     pub(in crate::group) fn abandon_transfer(&mut self, context: &mut DiskContext) {
         self.catch_up.receiver = None;
         if self.map.transfer_target().is_some() && self.catch_up.restoring.is_none() {
@@ -54,7 +54,7 @@ impl Transfers<'_> {
         }
     }
 
-    /// Stages or rolls back about so many slots. Returns `false` if it waits for leaves and has not advanced.
+    /// Merges or rolls back about `slots_max` map slots of a transfer. Returns `false` if evicted leaves block it.
     pub(in crate::group) fn step(&mut self, context: &mut DiskContext, slots_max: u64) -> bool {
         let before: Option<Transfer> = self.map.transfer().copied();
         let missing: Missing = if self.map.is_rolling_back() {
@@ -66,7 +66,8 @@ impl Transfers<'_> {
         context.load(self.spec.group, self.map, missing);
         count_garbage(context, self.map);
         self.settle_space(context);
-        // A complete state is installed once a checkpoint has it. After a rollback, one makes the disk readable by earlier releases.
+        // A complete state is installed once a checkpoint has it. After a rollback, a checkpoint makes the disk
+        // readable by earlier releases.
         context.checkpoint_needs.request_if(
             self.map
                 .transfer()
@@ -77,7 +78,7 @@ impl Transfers<'_> {
         has_advanced
     }
 
-    /// Returns the leaves that it needs in order to go on.
+    /// Merges received replies into the map. Returns the evicted leaves that must be loaded to continue.
     fn stage_batches(&mut self, context: &mut DiskContext, slots_max: u64) -> Missing {
         let mut cost: u64 = 0;
         while cost < slots_max

@@ -18,11 +18,11 @@ use super::CatchUp;
 use crate::disk::DiskContext;
 use crate::map::BlockMap;
 
-/// A state costs a checkpoint and scattered reads, so it replaces only a log that has so many times its data.
+/// A state transfer costs a checkpoint and random reads, so it replaces only a log with this many times its data.
 const STATE_GAIN_MIN: u64 = 3;
 
 impl CatchUp {
-    /// The entry after which the receivers of the mark need the log, as far as that still has what they need.
+    /// The index after which state transfer receivers need the log, among those that the log can still serve.
     pub(super) fn held_for_mark(&self, node: &RawNode<GroupLog>) -> Option<u64> {
         let mark: u64 = self.mark_state()?.index.get();
         let needed = node.raft.prs().iter().map(|(_, progress)| progress.matched.max(mark));
@@ -30,7 +30,7 @@ impl CatchUp {
     }
 }
 
-/// What decides where a volume's log may be cut.
+/// The parts of a replica's state that decide how far its Raft log may be compacted.
 pub(super) struct Retention<'a> {
     pub(super) node: &'a RawNode<GroupLog>,
     pub(super) members: &'a Members,
@@ -39,8 +39,8 @@ pub(super) struct Retention<'a> {
 }
 
 impl Retention<'_> {
-    /// Where to cut the log in front of a member for which a state is far cheaper. That takes a scan of the map's directory, so it is
-    /// considered only when the member lacks twice `considered_bytes`.
+    /// The index up to which to compact the log, so that a lagging member gets a state transfer, if that is far
+    /// cheaper. Deciding scans the map's directory, so it is done only once the member lacks twice `considered_bytes`.
     pub(super) fn overwritten(
         &self,
         context: &DiskContext,
@@ -68,12 +68,12 @@ impl Retention<'_> {
         }
         *considered_bytes = unsent_bytes;
         let changed_bytes: u64 = self.map.transfer_blocks(LogIndex(matched)) * BLOCK_BYTES;
-        // It keeps its own state until it has the new one.
+        // The changes must fit on the member's disk, which keeps its own state until it has the new one.
         (changed_bytes < (unsent_bytes / STATE_GAIN_MIN).min(space.capacity_bytes(replica)))
             .then_some(next_idx.min(self.applied))
     }
 
-    /// Whether nobody else needs the entries up to `upto`, and no setting would hold this member's state back more than its log.
+    /// Whether no other follower needs the entries up to `upto`, and no rebuild limit would slow a state transfer.
     fn may_take_log_from(&self, context: &DiskContext, replica: ReplicaId, upto: u64) -> bool {
         let needs_them = |(other, progress): (&u64, &Progress)| {
             *other != replica.get()
@@ -84,7 +84,7 @@ impl Retention<'_> {
             && !self.node.raft.prs().iter().any(needs_them)
     }
 
-    /// The last entry that need not be kept, once it is worth cutting the log there.
+    /// The last entry that can be dropped from the log, once there are enough of them to be worth compacting.
     pub(super) fn surplus(&self, context: &DiskContext, catch_up: &CatchUp) -> Option<u64> {
         let kept = context.config.limits.log_kept_max;
         let held = catch_up.held_for_mark(self.node).unwrap_or(u64::MAX);
@@ -99,7 +99,7 @@ impl Retention<'_> {
         None
     }
 
-    /// The entry after which voters need the log, as far as that is cheaper for them than a state.
+    /// The index after which lagging voters need the log, among those for which that is cheaper than a state transfer.
     fn held_for_voters(&self, context: &DiskContext) -> u64 {
         let bytes_max: u64 = context
             .config

@@ -1,4 +1,4 @@
-//! What a replica says of itself at one index of its log.
+//! The digests by which replicas are compared, each taken at one log index.
 //!
 //! The running digest is kept in memory only, so it begins at another index after each start or state transfer. A follower then adopts
 //! the leader's value at an index that both have reported, and they can be compared from there on, also under later leaders. What lies
@@ -15,23 +15,24 @@ use crate::disk::DiskContext;
 
 use crate::map::{Missing, mix};
 
-/// A question that waits for its index.
+/// A leader's request for digests, which waits until this replica has applied the entry that it names.
 #[derive(Clone, Copy)]
 pub(super) struct Asked {
-    /// The leader, which may be this replica.
+    /// The leader that asks, which may be this replica.
     pub(super) by: ReplicaId,
     pub(super) term: Term,
     pub(super) round: u64,
     pub(super) first_leaf: Option<u64>,
 }
 
-/// Adds a word to a hash. It is a bijection of either, so no change of a single word goes unnoticed. A CRC costs four times as much.
+/// Adds a word to a hash. It is a bijection in each argument, so a change of one word is always detected. A CRC costs
+/// four times as much.
 const fn step(hash: u64, word: u64) -> u64 {
     (hash.rotate_left(23) ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
 impl Comparing {
-    /// An entry is applied. Its header has the checksums of its payload.
+    /// Adds an applied entry to the running digest. Its header covers its payload, through the block checksums.
     #[inline]
     pub(in crate::group) fn add_entry(&mut self, index: u64, term: u64, header: &Bytes) {
         let (words, rest): (&[[u8; 8]], &[u8]) = header.as_chunks();
@@ -41,7 +42,7 @@ impl Comparing {
         self.running.sum = self.running.sum.wrapping_add(mix(hash));
     }
 
-    /// Continues the leader's running digest from the index of its last question, if this replica has answered that with another one.
+    /// Rebases the running digest on the leader's, if at their last comparison they started at different indices.
     fn adopt(&mut self, (at, theirs): (LogIndex, RunningDigest)) {
         if let Some((_, own)) = self
             .last
@@ -56,7 +57,7 @@ impl Comparing {
 }
 
 impl Comparer<'_> {
-    /// A follower is asked by the leader of its term.
+    /// Handles the leader's request for this follower's digests at a log index.
     pub(super) fn take_question(
         &mut self,
         context: &mut DiskContext,

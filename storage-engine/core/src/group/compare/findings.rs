@@ -1,4 +1,4 @@
-//! What a replica knows of differences between the replicas of its volume. A finding holds for one generation of the members.
+//! A replica's record of which replicas of its volume have diverged. A salvage invalidates the record.
 
 use cairn_api::ids::{GroupId, ReplicaId};
 
@@ -8,12 +8,12 @@ use crate::event::{Difference, Report};
 use crate::group::members::Members;
 use crate::time::Timestamp;
 
-/// A difference, as far as this replica knows.
+/// The replicas that are known here to have diverged from the version that clients use.
 pub(super) struct Finding {
     difference: Difference,
-    /// The leader that found the latest part of it.
+    /// The leader that found the latest divergence, if known.
     pub(super) by: Option<ReplicaId>,
-    /// The catalogue has all of it.
+    /// Whether the catalogue has recorded all of these replicas.
     pub(super) is_recorded: bool,
     next_report: Timestamp,
 }
@@ -47,14 +47,14 @@ impl Comparing {
         });
     }
 
-    /// A leader has found these replicas different.
+    /// Records that the leader `by` has found these replicas to differ from itself.
     pub(super) fn note_difference(&mut self, members: &Members, by: ReplicaId, replicas: &[ReplicaId]) {
         if !self.is_set_aside(members, by) && !replicas.iter().all(|replica| self.is_set_aside(members, *replica)) {
             self.set_finding(members, [self.set_aside(members), replicas].concat(), Some(by), false);
         }
     }
 
-    /// The catalogue has this difference.
+    /// Merges the divergence that the catalogue has recorded into this replica's own findings.
     pub(super) fn take_recorded_difference(&mut self, members: &Members, recorded: &Difference) {
         if recorded.generation != members.applied().generation() {
             return;
@@ -74,7 +74,7 @@ impl Comparing {
         );
     }
 
-    /// Tells the control plane once in each election timeout, until the catalogue has it.
+    /// Reports diverged replicas to the control plane once per election timeout, until the catalogue has recorded them.
     pub(super) fn report_difference(&mut self, context: &mut DiskContext, group: GroupId, members: &Members) {
         let generation: u8 = members.applied().generation();
         self.finding.take_if(|own| own.difference.generation != generation);

@@ -1,4 +1,4 @@
-//! What waits for a comparison, and what a difference forbids.
+//! The operations that wait for a comparison of the replicas, and those that are forbidden once replicas differ.
 //!
 //! | step | it needs |
 //! |---|---|
@@ -31,41 +31,41 @@ use crate::event::{CommandId, Comparison};
 use crate::group::members::ChangeRefusal;
 use crate::time::Timestamp;
 
-/// Election timeouts for which a pass allows changes of members. The running digest covers that time.
+/// Election timeouts for which a full comparison allows membership changes. The running digest covers that time.
 const CLEARED_TIMEOUTS: u32 = 30;
-/// Election timeouts for which a transfer of leadership waits for its round.
+/// Election timeouts for which a leadership transfer waits for the successor to be compared.
 const SUCCESSOR_TIMEOUTS: u32 = 5;
 
-/// What a pass allows.
+/// The replicas that the last full comparison has cleared for promotion or removal.
 struct Cleared {
     equal: Vec<ReplicaId>,
-    /// They seemed comparable, but did not answer. They may be removed.
+    /// Followers that seemed comparable, but did not answer. They may be removed.
     given_up: Vec<ReplicaId>,
     until: Timestamp,
 }
 
-/// A command that changes members.
+/// A control command that changes the membership.
 #[derive(Clone, Copy)]
 pub(crate) enum ChangeRequest {
     Single(MemberChange),
     Swap { promote: ReplicaId, remove: ReplicaId },
 }
 
-/// Such a command waits a moment for its pass, which is all that a small volume takes.
+/// A membership change that waits briefly for a full comparison, which is long enough for a small volume.
 struct Deferred {
     id: CommandId,
     request: ChangeRequest,
     until: Timestamp,
 }
 
-/// The replica that is to lead next.
+/// The target of a leadership transfer, before and after it is found equal to the leader.
 #[derive(Clone, Copy)]
 enum Successor {
     Awaited { replica: ReplicaId, until: Timestamp },
     Equal(ReplicaId),
 }
 
-/// What a leader lets wait for a comparison, and what the last pass allows.
+/// A leader's operations that wait for a comparison of the replicas, and the result of the last full one.
 #[derive(Default)]
 pub(super) struct Guards {
     cleared: Option<Cleared>,
@@ -82,7 +82,7 @@ impl Guards {
         self.deferred.is_some()
     }
 
-    /// Ends the waits that have lasted too long.
+    /// Times out the leadership transfer and the membership change that wait for a comparison.
     pub(super) fn expire(&mut self, context: &mut DiskContext) {
         let now: Timestamp = context.now;
         self.successor
@@ -92,13 +92,13 @@ impl Guards {
         }
     }
 
-    /// Ends all waits. Returns the command that was deferred.
+    /// Cancels everything that waits for a comparison. Returns the deferred command, for the caller to answer.
     pub(super) fn abandon(&mut self) -> Option<CommandId> {
         self.successor = None;
         self.deferred.take().map(|own| own.id)
     }
 
-    /// Whether `to` was found equal, or is still awaited. `None` if it is not the successor.
+    /// Whether the successor `to` has been found equal to the leader yet; `None` if it is not the successor.
     pub(super) fn is_successor_equal(&self, to: ReplicaId) -> Option<bool> {
         match self.successor? {
             Successor::Equal(replica) => (replica == to).then_some(true),
@@ -111,7 +111,7 @@ impl Guards {
         self.successor = Some(Successor::Awaited { replica, until });
     }
 
-    /// Lets leadership go to this replica, or ends that.
+    /// Clears the replica `equal` for a leadership transfer, or revokes that with `None`.
     pub(super) fn allow_successor(&mut self, equal: Option<ReplicaId>) {
         self.successor = equal.map(Successor::Equal);
     }
@@ -121,7 +121,7 @@ impl Guards {
         self.deferred = Some(Deferred { id, request, until });
     }
 
-    /// Whether a recent pass allows the change.
+    /// Whether a recent full comparison allows the membership change.
     pub(super) fn allows(&self, now: Timestamp, change: &MemberChange) -> bool {
         self.cleared.as_ref().filter(|own| now < own.until).is_some_and(|own| {
             own.equal.contains(&change.replica())
@@ -129,7 +129,7 @@ impl Guards {
         })
     }
 
-    /// A pass for a change of members has ended. Returns the command that has waited for it.
+    /// Records the result of a full comparison for a membership change. Returns the command that has waited for it.
     pub(super) fn clear(
         &mut self,
         context: &DiskContext,

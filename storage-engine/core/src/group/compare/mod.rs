@@ -1,4 +1,5 @@
-//! Replicas prove that they are equal. Raft makes them so only as long as its code, its callers and the hardware are right.
+//! Divergence detection: replicas verify that they are identical. Raft guarantees that only as long as its code, its
+//! callers and the hardware are correct.
 //!
 //! # A round
 //! The leader names the last index of its log, which no follower has applied yet, or only just. Each replica takes its [`digests`] at
@@ -53,13 +54,13 @@ use crate::time::Timestamp;
 
 pub(crate) use guard::ChangeRequest;
 
-/// A replica's part in comparisons.
+/// A replica's state for detecting divergence from the other replicas.
 pub(super) struct Comparing {
     running: RunningDigest,
-    /// The index at which digests are to be taken; [`u64::MAX`] for none.
+    /// The log index at which this replica must take its digests; [`u64::MAX`] for none.
     due: u64,
     asked: Option<digests::Asked>,
-    /// The running digest at the index of the last answer.
+    /// The log index at which this replica last took its digests, and its running digest there.
     last: Option<(LogIndex, RunningDigest)>,
     /// The last term in which the replica has served clients with its present state; 0 for none.
     served: Term,
@@ -67,7 +68,7 @@ pub(super) struct Comparing {
     leading: Option<Box<Leading>>,
 }
 
-/// What a leader keeps for its term.
+/// A leader's comparison state, for one term.
 #[derive(Default)]
 struct Leading {
     round_last: u64,
@@ -75,14 +76,14 @@ struct Leading {
     /// The index up to which all followers were compared.
     compared: u64,
     next_round: Timestamp,
-    /// The last index whose commit was announced for a round.
+    /// The last index whose commit was broadcast early, so that followers take their digests at once.
     announced: u64,
     pass: Option<Pass>,
     guards: Guards,
 }
 
 impl Comparing {
-    /// For a replica that starts from what its disk has.
+    /// The comparison state of a replica that has just been recovered or created.
     pub(super) fn start(found: &Recovered) -> Self {
         Self::new(found.applied, probation::served_before_start(&found.log, found.replica))
     }
@@ -102,7 +103,7 @@ impl Comparing {
         }
     }
 
-    /// A received state has replaced the replica's own.
+    /// Restarts the running digest, after a state transfer has replaced the replica's state.
     pub(super) fn install(&mut self, applied: u64) {
         *self = Self {
             finding: self.finding.take(),
@@ -114,12 +115,12 @@ impl Comparing {
         (self.due, self.asked, self.leading) = (u64::MAX, None, Some(Box::default()));
     }
 
-    /// Whether a leader waits for digests, its own included.
+    /// Whether this leader is waiting for the digests of a comparison, its own included.
     pub(super) fn has_round(&self) -> bool {
         self.leading.as_ref().is_some_and(|own| own.round.is_some())
     }
 
-    /// Whether a leader needs its ticks.
+    /// Whether a comparison or an unrecorded divergence needs ticks, so that the group must not hibernate.
     pub(super) fn is_busy(&self) -> bool {
         let is_busy = |leading: &Leading| leading.pass.is_some() || leading.guards.has_successor();
         self.leading.as_deref().is_some_and(is_busy) || self.finding.as_ref().is_some_and(|own| !own.is_recorded)
@@ -171,7 +172,7 @@ impl Group {
         self.leads_with_all_applied() && self.is_compared(context)
     }
 
-    /// A question or an answer has arrived from a disk. Neither wakes a group that hibernates. Returns whether it has to be driven.
+    /// Handles a comparison message, without waking a hibernating group. Returns whether the group has to be driven.
     pub(crate) fn take_comparison(
         &mut self,
         context: &mut DiskContext,
@@ -193,7 +194,7 @@ impl Group {
         self.continue_comparison(context) || self.applied.has_backlog()
     }
 
-    /// Called after each drive. Returns whether the group has to be driven again.
+    /// Advances comparisons after the group was driven. Returns whether it has to be driven again.
     #[inline]
     pub(crate) fn continue_comparison(&mut self, context: &mut DiskContext) -> bool {
         self.may_pass_index(context);
@@ -204,7 +205,7 @@ impl Group {
         }
     }
 
-    /// Time passes for a leader.
+    /// A leader's tick for comparisons: starts those that are due, and times out late ones.
     pub(super) fn tick_comparison(&mut self, context: &mut DiskContext) {
         if self.comparing.leading.is_none() || !self.is_leader() {
             return;
@@ -219,7 +220,7 @@ impl Group {
         }
     }
 
-    /// The replica no longer leads, or is dropped.
+    /// Cancels all comparisons, because the replica has lost leadership or is being dropped.
     pub(super) fn stop_comparing(&mut self, context: &mut DiskContext) {
         self.end_comparisons(context, &CommandError::NotLeader { leader: None });
         self.comparing.leading = None;
@@ -247,13 +248,13 @@ impl Group {
         }
     }
 
-    /// Takes the digests if they are due. Returns `false` if the next entry has to wait for that, because a leaf is being read.
+    /// Takes the digests if they are due. Returns `false` if applying must pause while a map leaf loads.
     #[inline]
     pub(super) fn may_pass_index(&mut self, context: &mut DiskContext) -> bool {
         self.comparing.due != self.applied.index() || self.comparer().take_digests(context)
     }
 
-    /// Whether a follower would soon reach the index of a question, by the log.
+    /// Whether a follower can be compared: it is a live data replica that would soon reach the leader's last entry.
     fn is_comparable(&self, context: &DiskContext, replica: ReplicaId) -> bool {
         let mark: u64 = self.catch_up.mark_state().map_or(0, |state| state.index.get());
         let progress = self.node.raft.prs().get(replica.get());
@@ -264,14 +265,15 @@ impl Group {
             && !self.waits_for_rebuilds(context, replica)
     }
 
-    /// Whether it has all that a leader on probation has committed. Its disk may be stalled, but there may be nobody else to ask.
+    /// Whether a follower has all that a new, not yet compared leader has committed. Its disk may be stalled, but there
+    /// may be no other to compare with.
     fn has_carried_new_leader(&self, context: &DiskContext, replica: ReplicaId) -> bool {
         !self.has_passed_probation()
             && self.answers_in_time(context, replica)
             && self.matched(replica) >= self.node.raft.raft_log.committed
     }
 
-    /// Whether it is a learner that lacks entries, and is sent none while rebuilds are paused.
+    /// Whether the replica is a lagging learner that is sent no entries because rebuilds are paused.
     fn waits_for_rebuilds(&self, context: &DiskContext, replica: ReplicaId) -> bool {
         self.feed().is_paused(context, replica)
             && !self.members.applied().is_voter(replica)
@@ -288,7 +290,7 @@ impl Group {
         self.comparer().begin_round(context, &followers);
     }
 
-    /// Acts on the answers that have come. Returns whether the group has to be driven again.
+    /// Acts on the digests that followers have sent. Returns whether the group has to be driven again.
     #[cold]
     fn continue_round(&mut self, context: &mut DiskContext) -> bool {
         let is_leader: bool = self.is_leader();
@@ -313,7 +315,7 @@ impl Group {
         judgement.needs_drive
     }
 
-    /// Repeats or ends a round that is late, and begins one that is due.
+    /// Repeats or ends a comparison round that is late, and starts one that is due.
     fn tick_round(&mut self, context: &mut DiskContext) {
         let Some(leading) = &self.comparing.leading else { return };
         let Some(round) = &leading.round else {
@@ -353,7 +355,7 @@ impl Group {
         if let Some(error) = refusal {
             return context.end_command(id, Err(error));
         }
-        // What a pass has compared already is older than the request. An urgent pass is not begun again, or it might never end.
+        // A running pass has results from before the request. An urgent one is not restarted, or it might never end.
         let is_queued: bool = pace == ComparisonPace::Full && pass.is_some_and(Pass::is_urgent);
         if pass.is_none() || (pace == ComparisonPace::Full && !is_queued) {
             self.begin_pass(context, pace, false);
@@ -365,7 +367,8 @@ impl Group {
         }
     }
 
-    /// Begins a pass, in place of one that is under way. A change of members does not wait for followers that cannot be compared now.
+    /// Starts a full comparison of the block maps, replacing a running one. One for a membership change leaves out
+    /// followers that cannot be compared now.
     fn begin_pass(&mut self, context: &mut DiskContext, pace: ComparisonPace, is_for_change: bool) {
         let follower = |replica: ReplicaId| ComparedReplica {
             replica,
@@ -384,7 +387,7 @@ impl Group {
         self.begin_round(context);
     }
 
-    /// A round has ended: continues the pass, if there is one.
+    /// Continues the full comparison of the block maps, if one is running, with the result of a round.
     fn end_step(&mut self, context: &mut DiskContext, round: &Round) {
         let Some(step) = self.comparing.pass_mut().and_then(|pass| pass.end_step(context, round)) else {
             return;
@@ -424,13 +427,13 @@ impl Group {
         }
     }
 
-    /// Whether a leader has begun to serve. It has then applied an entry of its term.
+    /// Whether this leader has passed its first comparison and so serves. It has then applied an entry of its term.
     #[inline]
     pub(super) fn has_passed_probation(&self) -> bool {
         self.comparing.served.get() == self.term()
     }
 
-    /// Whether a leader has to refuse writes, because they might overwrite a difference.
+    /// Whether a new leader must refuse writes until its first comparison, since they might overwrite a divergence.
     #[inline]
     pub(super) fn awaits_first_round(&self, context: &DiskContext) -> bool {
         !self.has_passed_probation()
@@ -443,7 +446,8 @@ impl Group {
         context.config.limits.comparison == ComparisonMode::On && !self.is_external()
     }
 
-    /// Takes a new leader one step further. Returns whether the group has to be driven again.
+    /// Advances a new leader's first comparison, which precedes serving. Returns whether the group has to be driven
+    /// again.
     #[cold]
     fn continue_probation(&mut self, context: &mut DiskContext) -> bool {
         if !self.is_leader() || self.applied.term() != self.term() || self.serves_nobody() {
@@ -452,7 +456,7 @@ impl Group {
         let is_empty: bool = self.applied.index() == BASE + 1;
         if self.awaits_first_round(context) && !is_empty {
             if self.ask_comparable(context) {
-                // They would otherwise learn of the commit only with the next heartbeat.
+                // Followers would otherwise learn of the commit only with the next heartbeat.
                 self.node.ping();
                 return true;
             }
@@ -477,7 +481,7 @@ impl Group {
         true
     }
 
-    /// Begins the round, or adds the followers to it that have become comparable since. Returns whether anybody was asked.
+    /// Starts a comparison round, or adds followers that have become comparable to it. Returns whether any was asked.
     fn ask_comparable(&mut self, context: &mut DiskContext) -> bool {
         let mut followers: Vec<ReplicaId> = self.comparable_followers(context);
         let Some(round) = self.comparing.round_mut() else {
@@ -496,11 +500,11 @@ impl Group {
         true
     }
 
-    /// Sets these replicas aside, this one among them, and hands over if another is left.
+    /// Marks these replicas, this leader among them, as diverged, and transfers leadership if another is left.
     fn stand_aside(&mut self, context: &mut DiskContext, by: ReplicaId, replicas: &[ReplicaId]) {
         tracing::error!(group = %self.spec.group, ?replicas, "these replicas may lack the version that clients know, and are set aside");
         self.comparing.note_difference(&self.members, by, replicas);
-        // A question tells the followers. The successor would otherwise take this leader for a peer that may have served.
+        // Starting a round informs the followers. The successor would otherwise think that this leader may have served.
         self.begin_round(context);
         self.forget_round();
         self.tick_guards(context);
@@ -516,14 +520,14 @@ impl Group {
         self.comparing.is_set_aside(&self.members, replica)
     }
 
-    /// Whether this replica may be set aside without knowing it.
+    /// Whether this replica may have diverged without knowing, because the catalogue's record has not arrived yet.
     pub(super) fn awaits_findings(&self, context: &DiskContext) -> bool {
         context.config.limits.comparison == ComparisonMode::Unknown
             && !self.is_external()
             && self.members.data_followers(self.replica).next().is_some()
     }
 
-    /// The catalogue has this difference.
+    /// Takes the divergence of this volume's replicas that the catalogue has recorded.
     pub(crate) fn take_recorded_difference(&mut self, recorded: &Difference) {
         self.comparing.take_recorded_difference(&self.members, recorded);
     }
@@ -538,7 +542,7 @@ impl Group {
         }
     }
 
-    /// Whether [`Self::tick_guards`] has anything to look at.
+    /// Whether [`Self::tick_guards`] has any work.
     fn has_guards(&self) -> bool {
         let waits = |own: &Guards| own.has_successor() || own.has_deferred();
         self.comparing.finding.is_some() || self.comparing.guards().is_some_and(waits)
@@ -550,7 +554,7 @@ impl Group {
                 .report_difference(context, self.spec.group, &self.members);
         }
         if self.is_itself_set_aside() && !self.is_transferring() {
-            // The finder is known to have the version in use. Another successor may merely not have been compared yet.
+            // The replica that found the divergence has the version in use. Another may be uncompared so far.
             let finder: Option<ReplicaId> = self.comparing.finding(&self.members).and_then(|own| own.by);
             if !finder.is_some_and(|to| self.is_live(context, to) && self.transfer(context, to)) {
                 self.successor(context).map(|to| self.transfer(context, to));
@@ -561,7 +565,7 @@ impl Group {
         }
     }
 
-    /// Whether a transfer of leadership has to wait for a round. It is then made when `to` has been found equal.
+    /// Whether a leadership transfer must wait until `to` is compared. It then starts once `to` is found equal.
     pub(super) fn compares_before_transfer(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
         let compares: bool = self.compares(context);
         let Some(guards) = self.comparing.guards_mut().filter(|_| compares) else {
@@ -587,7 +591,7 @@ impl Group {
         }
     }
 
-    /// Serves a command that changes members, after a pass if it needs one.
+    /// Executes a membership command, after a full comparison of the replicas if it needs one.
     pub(crate) fn request_change(&mut self, context: &mut DiskContext, id: CommandId, request: ChangeRequest) {
         let changes: Vec<MemberChange> = match request {
             ChangeRequest::Single(change) => vec![change],
@@ -616,7 +620,7 @@ impl Group {
         }
     }
 
-    /// Whether the change is of a data replica that no recent pass has found equal.
+    /// Whether the change promotes or removes a data replica that no recent full comparison has found equal.
     fn lacks_pass(&self, context: &DiskContext, change: &MemberChange) -> bool {
         let (members, replica) = (self.members.applied(), change.replica());
         let needs_one: bool = match change {
@@ -631,7 +635,7 @@ impl Group {
                 .is_some_and(|own| own.allows(context.now, change))
     }
 
-    /// Begins a pass that has the replica, unless one is under way or it cannot be compared. Returns whether it did.
+    /// Starts a full comparison with `replica`, if possible and none is running. Returns whether it did.
     fn begin_pass_for(&mut self, context: &mut DiskContext, replica: ReplicaId) -> bool {
         let is_own: bool = replica == self.replica;
         let has_it = |leading: &Leading| {
@@ -646,7 +650,7 @@ impl Group {
         begins
     }
 
-    /// Refuses a promotion or a removal that could destroy a version of the volume, and begins the pass that it lacks.
+    /// Refuses a promotion or removal that could destroy a diverged version, and starts the comparison it needs.
     pub(super) fn check_compared(
         &mut self,
         context: &mut DiskContext,

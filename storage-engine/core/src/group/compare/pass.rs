@@ -17,33 +17,33 @@ use crate::event::{CommandId, ComparedReplica, ComparisonPace};
 use crate::map::LEAF_SLOTS;
 use crate::time::Timestamp;
 
-/// The ranges that are listed for each follower.
+/// The most differing block ranges that are listed for each follower.
 const RANGES_MAX: usize = 16;
-/// Commands that wait for one pass.
+/// The most commands that may wait for one full comparison.
 const WAITING_MAX: usize = 64;
-/// A part is repeated so often for a follower that is absent or has missed it, a tick apart, before the pass goes on without that.
-/// One that has let a whole round pass is not waited for again.
+/// How often a range is retried, a tick apart, for a follower that has not answered, before the comparison continues
+/// without it. One that has let a whole round time out is not waited for again.
 const REPEATS_MAX: u32 = 40;
-/// In the background, a round is followed by a pause so many times as long.
+/// In a background comparison, each round is followed by a pause this many times as long.
 const PAUSE_RATIO: u32 = 9;
 
-/// See the module.
+/// A full comparison of the replicas' block maps, one range of leaves per round.
 pub(super) struct Pass {
     pace: ComparisonPace,
-    /// Members may change on its word.
+    /// Whether the result may clear replicas for a membership change.
     pub(super) is_for_change: bool,
     pub(super) waiting: Vec<CommandId>,
     /// Commands that came too late for this pass, and wait for the next.
     pub(super) queued: Vec<CommandId>,
     pub(super) followers: Vec<ComparedReplica>,
-    /// The followers that it went on without.
+    /// The followers that were dropped from the comparison because they did not answer.
     pub(super) given_up: Vec<ReplicaId>,
     next_leaf: u64,
     resumes: Timestamp,
     repeats: u32,
 }
 
-/// The outcome of one part of a pass.
+/// The outcome of comparing one range of the block maps.
 pub(super) struct Step {
     /// The followers that have differed so far.
     pub(super) different: Vec<ReplicaId>,
@@ -52,7 +52,7 @@ pub(super) struct Step {
 }
 
 impl Pass {
-    /// The leaf that the next part begins with, unless the pass pauses.
+    /// The map leaf at which the next round starts; `None` during a pause.
     pub(super) fn due_leaf(&self, now: Timestamp) -> Option<u64> {
         (now >= self.resumes).then_some(self.next_leaf)
     }
@@ -61,7 +61,7 @@ impl Pass {
         self.pace == ComparisonPace::Full
     }
 
-    /// Adds a part that all followers have answered. Returns where the next one begins.
+    /// Adds the result of a round that all followers have answered. Returns the leaf at which the next one starts.
     fn add_part(&mut self, round: &Round, own: &Digests) -> Option<u64> {
         let answers = self.followers.iter().filter_map(|one| judged(round, one.replica));
         let next: Option<u64> = answers
@@ -81,7 +81,7 @@ impl Pass {
         self.waiting.len() + self.queued.len() >= WAITING_MAX
     }
 
-    /// A round has ended: takes the pass one part further, unless the round was about none or has to be repeated.
+    /// Advances the comparison by a finished round. `None` if that covered no map leaves, or has to be repeated.
     pub(super) fn end_step(&mut self, context: &DiskContext, round: &Round) -> Option<Step> {
         let own: &Digests = round.own.as_ref().filter(|_| round.question.first_leaf.is_some())?;
         let has_answered = |follower: &ComparedReplica| judged(round, follower.replica).is_some();
@@ -134,7 +134,7 @@ fn add_differences(follower: &mut ComparedReplica, own: &Digests, theirs: &Diges
 }
 
 impl Leading {
-    /// Begins a pass, in place of one that is under way.
+    /// Starts a full comparison. It replaces a running one, and takes over the commands that wait for it.
     pub(super) fn begin_pass(
         &mut self,
         context: &DiskContext,

@@ -36,37 +36,37 @@ use crate::group::GroupLog;
 
 const GRACE_TICKS: u32 = 2;
 
-/// A replica, and its digests in the round.
+/// A replica, and the digests that it has reported in a comparison round.
 type Version<'a> = (ReplicaId, &'a Digests);
 
-/// What a new leader concludes from its round.
+/// What a new leader concludes from its first comparison with its followers.
 pub(super) enum Verdict {
     Wait,
     Serve,
-    /// These replicas, which include the leader, are set aside on the word of `by`.
+    /// These replicas, which include the leader, differ from `by`, and must not serve.
     SetAside {
         by: ReplicaId,
         replicas: Vec<ReplicaId>,
     },
 }
 
-/// What a new leader repeats while it waits.
+/// What a new leader retries while it waits for digests: the whole round, or only its request.
 #[derive(Clone, Copy)]
 pub(super) enum Repeat {
     Round,
     Question,
 }
 
-/// The last term in which a replica that starts has served; 0 if its log does not tell. One that has voted for itself in the term of
-/// its last entry has led that term, unless the vote was split.
+/// The last term in which a restarting replica has served clients; 0 if its log does not tell. One that voted for
+/// itself in the term of its last entry has led that term, unless the vote was split.
 pub(super) fn served_before_start(log: &GroupLog, replica: ReplicaId) -> Term {
     let last: u64 = log.term_at(log.last()).unwrap_or_default();
     let has_led: bool = (log.hard_state().term, log.hard_state().vote) == (last, replica.get());
     Term(if has_led { last } else { 0 })
 }
 
-/// The replica that has served in the latest term, if that is at least `earliest`. After a split vote several may name that term, and
-/// then they have to agree.
+/// The replica that has served clients in the latest term, if that is at least `earliest`. After a split vote several
+/// may claim that term, and then their digests have to agree.
 fn last_server<'a>(versions: &[Version<'a>], earliest: Term) -> Option<Version<'a>> {
     let latest: Term = versions.iter().map(|(_, own)| own.served).max()?;
     let mut claims = versions.iter().copied().filter(|(_, own)| own.served == latest);
@@ -74,8 +74,8 @@ fn last_server<'a>(versions: &[Version<'a>], earliest: Term) -> Option<Version<'
     (latest >= earliest && claims.all(|(_, own)| own.agrees_with(first.1))).then_some(first)
 }
 
-/// The replicas that may lack the version of the one that served last. If that has restarted, it has lost its running digest, and can
-/// agree with two that differ from each other. Neither of those is trusted.
+/// The replicas that may differ from the one that served clients last. If that one has restarted, it has lost its
+/// running digest, and can agree with two that differ from each other. Neither of those is trusted.
 fn suspects(versions: &[Version<'_>], (server, known): Version<'_>) -> Vec<ReplicaId> {
     let is_disputed = |own: &Digests| {
         let mut trusted = versions.iter().filter(|(_, other)| other.agrees_with(known));
@@ -95,7 +95,7 @@ impl Round {
         })
     }
 
-    /// Whether a leader on probation has waited enough. `has_unasked` tells of a follower that may yet become comparable.
+    /// Whether a new leader has waited long enough for digests. `has_unasked`: a follower may yet be comparable.
     fn ends_probation(&self, context: &DiskContext, has_unasked: bool) -> bool {
         let (waited, timing): (Duration, _) = (context.now.since(self.began), &context.config.timing);
         let (is_answered, is_awaiting): (bool, bool) = (self.received().next().is_some(), self.is_awaiting());
@@ -111,7 +111,7 @@ impl Round {
 }
 
 impl Comparer<'_> {
-    /// How to ask again, once in each election timeout, those whose answer is lost or who had none.
+    /// What a new leader must retry, once per election timeout, for followers that have not sent digests.
     pub(super) fn due_repeat(&mut self, context: &DiskContext) -> Option<Repeat> {
         let (applied, has_peers_answer): (u64, bool) = (self.applied.index(), self.versions().len() > 1);
         let timeout: Duration = context.config.timing.election_timeout();
@@ -120,14 +120,14 @@ impl Comparer<'_> {
             .round_mut()
             .filter(|own| context.now.since(own.asked_at) >= timeout)?;
         if applied > round.at.get() && !has_peers_answer {
-            // The followers may be beyond the index, too.
+            // The followers may have applied past the round's index too, so they cannot answer it.
             return Some(Repeat::Round);
         }
         round.answers.retain(|_, own| !matches!(own, Answer::Missed));
         Some(Repeat::Question)
     }
 
-    /// See the module.
+    /// The other data voters that are not known to have diverged. Only they can dispute a new leader's version.
     fn peers(&self) -> impl Iterator<Item = ReplicaId> {
         let followers = self.members.data_followers(self.replica);
         followers.filter(move |own| {
@@ -135,7 +135,7 @@ impl Comparer<'_> {
         })
     }
 
-    /// The leader's own version, and then those of the peers that have answered. Empty until it has its own.
+    /// The leader's digests, followed by those of the data voters that have answered. Empty until it has its own.
     fn versions(&self) -> Vec<Version<'_>> {
         let Some((round, own)) = self
             .comparing

@@ -1,4 +1,4 @@
-//! A leader's side of a round: one question to its followers, and the verdict on their answers.
+//! The leader's side of a comparison round: asks its followers for their digests at one index, and checks them.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,12 @@ use crate::time::Timestamp;
 /// Election timeouts after which a round ends without the answers that are missing.
 const ROUND_TIMEOUTS_MAX: u32 = 30;
 
-/// A follower's part in a round.
+/// The state of one follower's answer in a comparison round.
 pub(super) enum Answer {
     Awaited,
-    /// It has come, and the leader has not reached the index yet.
+    /// The follower's digests have arrived, but the leader has not taken its own yet.
     Received(Digests),
-    /// Entries and state are compared with the leader's.
+    /// The follower's digests of entries and metadata have been compared with the leader's.
     Judged {
         digests: Digests,
         is_equal: bool,
@@ -28,7 +28,7 @@ pub(super) enum Answer {
     Missed,
 }
 
-/// See the module.
+/// One comparison of all replicas' digests, taken at the same log index.
 pub(super) struct Round {
     number: u64,
     pub(super) at: LogIndex,
@@ -40,7 +40,7 @@ pub(super) struct Round {
 }
 
 impl Round {
-    /// Whether its time is up.
+    /// Whether the round has timed out.
     pub(super) fn is_over(&self, context: &DiskContext) -> bool {
         context.now.since(self.began) >= context.config.timing.election_timeout() * ROUND_TIMEOUTS_MAX
     }
@@ -54,7 +54,7 @@ impl Round {
         awaited.map(|(replica, _)| *replica).collect()
     }
 
-    /// Judges the answers that have come, and returns whether each is equal.
+    /// Compares the newly received digests with the leader's, and returns for each follower whether they are equal.
     fn judge(&mut self) -> Vec<(ReplicaId, bool)> {
         let mut verdicts: Vec<(ReplicaId, bool)> = Vec::new();
         let Some(own) = &self.own else { return verdicts };
@@ -72,19 +72,19 @@ impl Round {
     }
 }
 
-/// What follows from the answers that have come.
+/// The result of checking the digests that followers have sent so far.
 pub(super) struct Judgement {
-    /// Whether each of those followers is equal.
+    /// For each follower that was just checked, whether it equals the leader.
     pub(super) verdicts: Vec<(ReplicaId, bool)>,
     /// The round, if no answer is awaited any more.
     pub(super) ended: Option<Round>,
-    /// Followers are to be told of the commit now, not with the next append or heartbeat.
+    /// Whether to broadcast the commit index now, instead of with the next append or heartbeat.
     pub(super) announces: bool,
     pub(super) needs_drive: bool,
 }
 
 impl Leading {
-    /// Judges the answers that have come, once the leader has its own digests.
+    /// Checks the digests that followers have sent, once the leader has taken its own.
     pub(super) fn judge_round(&mut self) -> Option<Judgement> {
         let round: &mut Round = self.round.as_mut().filter(|round| round.own.is_some())?;
         let (verdicts, at): (Vec<(ReplicaId, bool)>, u64) = (round.judge(), round.at.get());
@@ -126,7 +126,7 @@ impl Comparing {
         self.leading.as_mut()?.round.as_mut()
     }
 
-    /// The follower's answer is no longer waited for, and would not count.
+    /// Stops waiting for a follower's digests in the current round, and ignores them if they arrive.
     pub(in crate::group) fn leave_round(&mut self, replica: ReplicaId) {
         if let Some(answer @ Answer::Awaited) = self.round_mut().and_then(|round| round.answers.get_mut(&replica)) {
             *answer = Answer::Missed;
@@ -135,7 +135,7 @@ impl Comparing {
 }
 
 impl Comparer<'_> {
-    /// Begins a round, in place of one that is under way. It takes the next step of a pass, if that is due.
+    /// Starts a comparison round, replacing a running one. It includes a full comparison's next leaves, if due.
     pub(super) fn begin_round(&mut self, context: &mut DiskContext, followers: &[ReplicaId]) {
         let set_aside: Vec<ReplicaId> = self.comparing.set_aside(self.members).to_vec();
         let (at, term): (u64, Term) = (self.node.raft.raft_log.last_index(), Term(self.node.raft.term));
@@ -188,7 +188,7 @@ impl Comparer<'_> {
         }
     }
 
-    /// A replica has reached the index of a round, or has missed it.
+    /// Records a replica's digests for a round; `None` if it could not take them at the round's index.
     pub(super) fn take_answer(&mut self, from: ReplicaId, number: u64, digests: Option<Digests>) {
         let is_own: bool = from == self.replica;
         let Some(round) = self.comparing.round_mut().filter(|round| round.number == number) else {

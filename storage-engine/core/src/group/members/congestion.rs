@@ -9,7 +9,7 @@ use crate::disk::DiskContext;
 use crate::time::Timestamp;
 
 impl Members {
-    /// Whether less than an election timeout has passed, not counting the delay of the link to a follower.
+    /// Whether `at` is less than an election timeout ago, not counting the delay of the link to the follower.
     pub(in crate::group) fn is_recent(&self, context: &DiskContext, replica: ReplicaId, at: Timestamp) -> bool {
         let timeout: Duration = context.config.timing.election_timeout();
         context.now.since(at) < timeout

@@ -82,7 +82,7 @@ use crate::log::Ticket;
 use crate::membership::{Effect, Membership, first_revision};
 use crate::time::Timestamp;
 
-/// Replicas that are not known as members yet and whose addresses are kept.
+/// The most senders that are not known as members yet whose addresses are remembered.
 const STRANGERS_MAX: usize = cairn_format::member::MEMBERS_MAX;
 
 fn conf_change(kind: ConfChangeType, replica: ReplicaId) -> ConfChangeV2 {
@@ -94,7 +94,7 @@ fn conf_change(kind: ConfChangeType, replica: ReplicaId) -> ConfChangeV2 {
     conf_change
 }
 
-/// A change as raft-rs sees it. Of a salvage, that is its first step.
+/// Converts a membership change for raft-rs. For a salvage this is only the first step, which adds the survivor.
 fn conf_change_of(change: &MemberChange) -> ConfChangeV2 {
     let kind: ConfChangeType = match change {
         MemberChange::AddLearner(_) | MemberChange::Demote(_) => ConfChangeType::AddLearnerNode,
@@ -110,10 +110,10 @@ pub(super) fn matched(node: &RawNode<GroupLog>, replica: ReplicaId) -> u64 {
     progress.map_or(0, |progress| progress.matched)
 }
 
-/// A change of members that is applied, and on its way to be known to a restart.
+/// An applied membership change whose commit is not durable here yet.
 #[derive(Clone, Copy)]
 struct PendingRevision {
-    /// The record that says that it is committed.
+    /// The log record whose hard state marks the change as committed.
     record: Ticket,
     revision: LogIndex,
 }
@@ -122,13 +122,13 @@ struct PendingRevision {
 pub(crate) struct Members {
     applied: Membership,
     has_changed: bool,
-    /// The last change that a restart would find to be committed, by what is durable here alone.
+    /// The last membership change that a restart would find committed, from this disk alone.
     durable_revision: LogIndex,
-    /// A later one, on its way to the disk.
+    /// A later membership change, whose commit is being written to the disk.
     pending_revision: Option<PendingRevision>,
     /// The addresses of senders that became members in a part of the log that is not applied here.
     strangers: BTreeMap<ReplicaId, DiskId>,
-    /// The removal that follows a promotion which is under way.
+    /// The removal that is to follow a promotion in progress.
     swap: Option<swap::Swap>,
 }
 
@@ -144,7 +144,7 @@ impl Members {
         }
     }
 
-    /// The members as far as the log is applied.
+    /// The membership as of the last applied entry.
     pub(crate) const fn applied(&self) -> &Membership {
         &self.applied
     }
@@ -158,7 +158,7 @@ impl Members {
         self.pending_revision.is_some()
     }
 
-    /// Takes the members of a received state, which is durable with `record`.
+    /// Adopts the membership of a state transfer, which becomes durable with the log record `record`.
     pub(super) fn install(&mut self, members: Membership, record: Ticket) {
         let revision: LogIndex = members.revision;
         (self.applied, self.has_changed) = (members, true);
@@ -167,14 +167,14 @@ impl Members {
         }
     }
 
-    /// Records up to `durable` are on the disk.
+    /// Advances the durable membership revision, now that the log records up to `durable` are on the disk.
     pub(super) fn note_durable(&mut self, durable: Ticket) {
         if let Some(pending) = self.pending_revision.take_if(|pending| pending.record <= durable) {
             self.durable_revision = pending.revision;
         }
     }
 
-    /// Where messages to a replica go.
+    /// The disk that messages to a replica are sent to.
     pub(super) fn address(&self, replica: ReplicaId) -> Option<DiskId> {
         self.applied
             .member(replica)
@@ -188,7 +188,7 @@ impl Members {
         self.applied.on_disk(disk).map(|own| own.replica).or_else(stranger)
     }
 
-    /// Whether they have changed since this was last asked.
+    /// Whether the membership has changed since the last call.
     pub(crate) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
@@ -210,13 +210,13 @@ impl Group {
         self.members.applied.member(replica)
     }
 
-    /// Where messages to a replica go.
+    /// The disk that messages to a replica are sent to.
     pub(super) fn address(&self, replica: ReplicaId) -> Option<DiskId> {
         self.members.address(replica)
     }
 
-    /// Whether a message of `replica`, from `disk`, is to be taken: a member's from its own disk, or one of a replica
-    /// that may have become a member in a part of the log that is not applied here.
+    /// Whether to accept a message of `replica` from `disk`. It must be a member on its own disk, or a replica that may
+    /// have joined in a part of the log that is not applied here.
     pub(super) fn hears(&mut self, replica: ReplicaId, disk: DiskId) -> bool {
         if self.salvaging.is_persisting() || self.carrying.is_fenced() {
             return false;
@@ -235,7 +235,7 @@ impl Group {
         true
     }
 
-    /// Makes what was just applied of changes known to the next restart.
+    /// Writes a hard state after a membership change is applied, so that a restart finds the change committed.
     pub(super) fn persist_revision(&mut self, context: &mut DiskContext) {
         let revision = self.members.applied.revision;
         let pending = self.members.pending_revision.map(|pending| pending.revision);
@@ -245,12 +245,12 @@ impl Group {
         }
     }
 
-    /// The other voters.
+    /// All voters except this replica.
     pub(super) fn other_voters(&self) -> impl Iterator<Item = ReplicaId> {
         self.members.voters_except(self.replica)
     }
 
-    /// Makes a change of the members, if this leader may.
+    /// Proposes a membership change for a command, if this leader may.
     pub(super) fn change_members(&mut self, context: &mut DiskContext, id: CommandId, change: &MemberChange) {
         if let MemberChange::Salvage(salvage) = change {
             return self.salvage(context, id, *salvage);
@@ -266,7 +266,7 @@ impl Group {
         }
     }
 
-    /// Begins a swap, or makes what is left of one.
+    /// Starts to promote one member and remove another, or does the removal if the promotion has happened already.
     pub(super) fn swap_member(
         &mut self,
         context: &mut DiskContext,
@@ -290,7 +290,7 @@ impl Group {
         }
     }
 
-    /// Whether the removal could follow.
+    /// Checks, before the promotion of a swap, that its removal would be possible afterwards.
     fn check_swap(
         &mut self,
         context: &mut DiskContext,
@@ -314,7 +314,7 @@ impl Group {
         Err(self.hand_over(context))
     }
 
-    /// Makes this replica the only member ([`super::salvage`]). Replies when that is durable and applied; done already is done.
+    /// Makes this replica the only member ([`super::salvage`]). Idempotent. Replies when that is durable and applied.
     fn salvage(&mut self, context: &mut DiskContext, id: CommandId, salvage: Salvage) {
         let (group, replica, generation) = (self.spec.group, self.replica, self.members.applied.generation());
         let survivor = Survivor {
@@ -332,7 +332,7 @@ impl Group {
             return context.end_command(id, Ok(CommandReply::Done));
         }
         if self.map.transfer().is_some() {
-            // Rolled back first, so that a start never has to do all of that before it can apply the entry.
+            // Roll the state transfer back first, so that recovery never has to do that before it can apply the entry.
             self.transfers().abandon_transfer(context);
             if !self.salvaging.await_rollback(id) {
                 let reason: String = format!("replica {replica} is rolling an unfinished rebuild back: ask again");
@@ -357,7 +357,7 @@ impl Group {
         }
     }
 
-    /// Proposes a change for which nobody waits yet, unless it would have no effect.
+    /// Checks and proposes a membership change, unless it would have no effect. The caller registers any waiter.
     pub(super) fn propose_change(
         &mut self,
         context: &mut DiskContext,
@@ -384,7 +384,7 @@ impl Group {
         Ok(Effect::Changes)
     }
 
-    /// Whether the group would still be able to commit with those of its members who answer now.
+    /// Checks that the group could still commit after the change, with the members that are reachable now.
     fn check_live(&mut self, context: &mut DiskContext, change: &MemberChange) -> Result<(), ChangeRefusal> {
         match *change {
             MemberChange::AddLearner(_) | MemberChange::Salvage(_) => Ok(()),
@@ -431,7 +431,7 @@ impl Group {
         }
         let matched = self.matched(replica);
         let last = self.node.raft.raft_log.last_index();
-        // However short the log is, this replica may wait at an entry whose payload the leader is still trying to repair.
+        // However small its lag, the replica may be stuck at an entry whose payload the leader is trying to repair.
         let changed_at: u64 =
             self.members.applied.revision.get() - first_revision(self.members.applied.generation()).get();
         if !self.is_close(replica) || matched < changed_at {
@@ -444,7 +444,7 @@ impl Group {
         matched(&self.node, replica)
     }
 
-    /// Whether a member answers, and its disk does too.
+    /// Whether a member is responding, and its disk is not stalled.
     pub(super) fn is_live(&self, context: &DiskContext, replica: ReplicaId) -> bool {
         if self.is_hibernating() {
             return self.beats_for(context, replica);
@@ -452,7 +452,7 @@ impl Group {
         self.answers_in_time(context, replica) && !self.succession.is_stalled(replica)
     }
 
-    /// Whether a member has answered within an election time-out, or as soon as a congested link allows.
+    /// Whether a member has answered within an election timeout, or as soon as a congested link allows.
     pub(super) fn answers_in_time(&self, context: &DiskContext, replica: ReplicaId) -> bool {
         replica == self.replica
             || self
@@ -463,13 +463,13 @@ impl Group {
             || self.awaits_first_answer(context, replica)
     }
 
-    /// Voters that have not answered within an election time-out, as the leader sees it.
+    /// Voters that have not answered within an election timeout, as the leader sees it.
     pub(super) fn silent(&self, context: &DiskContext) -> Vec<ReplicaId> {
         let others = self.other_voters().filter(|_| self.is_leader());
         others.filter(|voter| !self.is_live(context, *voter)).collect()
     }
 
-    /// A leader does not remove itself: its followers could not tell that from its death, and would wait for as long.
+    /// Transfers leadership instead of removing the leader, which followers would only notice by an election timeout.
     pub(super) fn hand_over(&mut self, context: &mut DiskContext) -> ChangeRefusal {
         let own = self.replica;
         match self.successor(context) {

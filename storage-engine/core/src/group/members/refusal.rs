@@ -4,7 +4,7 @@ use cairn_api::ids::ReplicaId;
 
 use crate::membership::{InvalidChange, listed};
 
-/// Those whose text ends with "ask again" pass by themselves.
+/// Why a membership change is refused. The reasons whose text ends with "ask again" are temporary.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::group) enum ChangeRefusal {
     #[error(transparent)]

@@ -13,7 +13,7 @@ use super::Members;
 use crate::disk::Origin;
 use crate::event::CommandId;
 
-/// What is to follow a promotion.
+/// The removal that is to follow a promotion, and the command that waits for both.
 pub(super) struct Swap {
     id: CommandId,
     remove: ReplicaId,
@@ -29,7 +29,7 @@ impl Members {
         self.swap = None;
     }
 
-    /// The promotion that the command `id` asks for is proposed.
+    /// Records that the promotion of the swap command `id` has been proposed.
     pub(super) const fn begin_swap(&mut self, id: CommandId, remove: ReplicaId) {
         self.swap = Some(Swap {
             id,
@@ -38,7 +38,7 @@ impl Members {
         });
     }
 
-    /// A proposal is applied; whether it is the promotion of a swap, which is not answered yet.
+    /// Notes an applied proposal. Returns whether it is a swap's promotion, whose reply waits for the removal.
     pub(in crate::group) fn note_promotion(&mut self, origin: Origin) -> bool {
         let Some(swap) = self.swap.as_mut().filter(|swap| origin == Origin::Command(swap.id)) else {
             return false;

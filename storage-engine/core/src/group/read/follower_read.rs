@@ -40,7 +40,7 @@ impl Reads {
         };
     }
 
-    /// A message is about to be stepped, with the commit index that its sender gave it.
+    /// Records the term and commit index of the first append since the start or the last state transfer.
     pub(in crate::group) fn note_first_append(&mut self, raft: &Raft<GroupLog>, wire: &RaftMessage) {
         if self.completeness.first_append.is_none()
             && wire.kind == RaftKind::Append

@@ -41,12 +41,12 @@ struct Confirming {
     token: u64,
     origin: Origin,
     query: Query,
-    /// Known once confirmed; waits for it to be applied.
+    /// The log index that must be applied before the read is served; `None` until Raft has confirmed leadership.
     index: Option<u64>,
     since: Timestamp,
 }
 
-/// What the maps show of what is asked for.
+/// The result of looking a read or block status request up in the block maps.
 pub(crate) enum ReadAnswer {
     Blocks(Vec<Shown<'static>>),
     Status(Vec<StatusExtent>),
@@ -54,10 +54,10 @@ pub(crate) enum ReadAnswer {
 
 enum ReadPiece {
     Pending {
-        /// The volume that the blocks are of: the one that is read, or one that it is a clone of.
+        /// The volume that stores the blocks: the one that is read, or one that it is a clone of.
         home: GroupId,
         lba: Lba,
-        /// The disk's.
+        /// The disk block at which the data starts.
         block: u64,
         crcs: Vec<u32>,
     },
@@ -67,24 +67,24 @@ enum ReadPiece {
     Zeros(u32),
 }
 
-/// Who gets what was read.
+/// The consumer of a read's data.
 enum Reader {
     Client(Origin),
-    /// This replica, to fill the clone.
+    /// This replica, which is flattening its clone.
     Filling(FillPlan),
     Reverting(WriteBack),
 }
 
-/// A read whose blocks are on their way from the disk.
+/// A read that waits for its blocks from the disk.
 struct Gathering {
     reader: Reader,
-    /// Of data, not of zeros.
+    /// The bytes of data that are read from the disk, without zeros.
     bytes: usize,
     pieces: Vec<ReadPiece>,
-    /// In the order of the disk.
+    /// The locations of the data pieces, sorted by disk block.
     places: Vec<PiecePlace>,
     missing: usize,
-    /// The read has failed, or must be asked again.
+    /// The reply to send instead of data, if a piece has failed or must be retried.
     failure: Option<GatewayResult>,
 }
 
@@ -104,7 +104,7 @@ impl Reads {
 }
 
 impl Group {
-    /// A leader's answer to a read, now or when Raft has confirmed that it leads.
+    /// Serves a read: at once under the leader's lease, or else after Raft's ReadIndex has confirmed its leadership.
     pub(crate) fn query(&mut self, context: &mut DiskContext, origin: Origin, query: Query) {
         if matches!(query, Query::Blocks { snapshot: None, .. }) {
             context.throttle.volume_read(context.now);
@@ -146,7 +146,8 @@ impl Group {
         self.node.read_index(token.to_le_bytes().to_vec());
     }
 
-    /// Where blocks are, with their checksums: if they may be read under the lease, and are data in few runs.
+    /// Locates blocks for the gateway's fast path, with their checksums. `None` unless they may be read under the
+    /// lease, and are data in few runs.
     pub(crate) fn locate(
         &self,
         context: &DiskContext,
@@ -165,7 +166,7 @@ impl Group {
         may_read.then(|| self.map.locate(lba, blocks, page))?
     }
 
-    /// Until when nobody else can lead, by the clock of this core; `None` for who holds no lease.
+    /// When the leader's lease ends, by this core's clock; `None` if this replica has none.
     pub(crate) fn lease_end(&self, context: &DiskContext) -> Option<Timestamp> {
         let others = self.other_voters();
         let since = self.lease.held_since(self.term(), others, context.now)?;
@@ -179,7 +180,7 @@ impl Group {
         self.is_leader().then(|| since.after(lease))
     }
 
-    /// Everything up to `index` must be visible to the answer.
+    /// Answers a read for which leadership is confirmed. Everything up to `index` must be visible to it.
     fn answer(&mut self, context: &mut DiskContext, origin: Origin, query: Query, index: u64) {
         match query {
             Query::Barrier => self.external.add_barrier(context, index, origin),
@@ -191,7 +192,7 @@ impl Group {
                 let account = self.attachment.account_for(&self.map, snapshot);
                 context.reply(self.spec.group, origin, GatewayResult::Account(account.into()));
             }
-            // A gateway that waits in vain asks again: its answers would pile up before a link that is slow.
+            // A gateway that times out asks again, so replies would pile up in front of a slow link.
             Query::Blocks { .. } if matches!(origin, Origin::Peer(disk, _) if context.is_link_full(disk)) => {
                 context.reply(self.spec.group, origin, GatewayResult::Retry);
             }
@@ -202,11 +203,11 @@ impl Group {
                 }
                 context.background.push(MapRead { group, origin, query }, context.now);
             }
-            // Or before a disk that is stalled.
+            // Likewise, repeated reads would pile up in front of a stalled disk.
             Query::Blocks { .. } if context.reading.waiting() > 0 && context.latency.is_stalled(context.now) => {
                 context.reply(self.spec.group, origin, GatewayResult::Retry);
             }
-            // All writes to these blocks that anyone was told of are applied here.
+            // All acknowledged writes to these blocks are applied here.
             Query::Blocks { .. } | Query::Status { .. } => {
                 let group = self.spec.group;
                 let read = MapRead { group, origin, query };
@@ -219,7 +220,7 @@ impl Group {
         }
     }
 
-    /// What the maps show of what is asked for, through the bases of a clone.
+    /// Looks a read or block status request up in the volume's block map, and in those of a clone's bases.
     pub(crate) fn shown(
         &self,
         groups: &BTreeMap<GroupId, Self>,
@@ -264,16 +265,16 @@ impl Group {
         }
     }
 
-    /// Answers with what the maps show; later, if it needs leaves that are evicted. Then it shows a later state of the volume. That is as
-    /// good: all that was acknowledged when the read came was applied here already, and what this replica applies since is
-    /// committed, whoever leads, so that it is what the volume was at some time between the request and the answer.
+    /// Serves a read from its block map lookup, or postpones it if that needs evicted leaves. It then sees a later
+    /// state, which is still linearizable: all writes acknowledged before the read were applied already, and whatever
+    /// this replica applies since is committed, whoever leads.
     pub(crate) fn answer_with(
         &mut self,
         context: &mut DiskContext,
         read: MapRead,
         shown: Result<ReadAnswer, Unseen<GatewayResult>>,
     ) {
-        // While it waited, the replica may have been given another state.
+        // While a background read was queued, a state transfer may have replaced the replica's snapshots.
         if read.origin.is_background()
             && !self.leads_with_all_applied()
             && !self.serves_snapshot_alone(context, read.origin, read.query)
@@ -334,7 +335,7 @@ impl Group {
         }
     }
 
-    /// Reads that Raft has not confirmed in an election time-out are asked again by their gateways.
+    /// Reads that Raft has not confirmed in an election timeout are asked again by their gateways.
     pub(super) fn expire_reads(&mut self, context: &mut DiskContext) {
         if self.reads.confirming.is_empty() {
             return;
@@ -351,7 +352,7 @@ impl Group {
         }
     }
 
-    /// The group is dropped: what is being read for its clients will not be answered.
+    /// Releases the accounting of the client reads in flight, which go unanswered because the replica is being dropped.
     pub(super) fn forget_gathering(&mut self, context: &mut DiskContext) {
         for gathering in std::mem::take(&mut self.reads.gathering).into_values() {
             if let Reader::Client(origin) = gathering.reader {
@@ -366,8 +367,8 @@ impl Group {
         }
     }
 
-    /// What is read: a snapshot that is there, or the volume as it is. Whoever answers has applied all that anybody was told
-    /// of, so that a snapshot which is not there was deleted, or was never made.
+    /// The view that a read uses: a snapshot, or the live volume. The replica has applied everything acknowledged, so a
+    /// missing snapshot was deleted or never created.
     pub(super) fn view(&self, snapshot: Option<SnapshotId>, lba: Lba, blocks: u64) -> Result<View<'_>, BlockError> {
         let Some(snapshot) = snapshot else {
             return match self.attachment.revert() {
@@ -390,7 +391,7 @@ impl Group {
         Ok(view)
     }
 
-    /// Reads what the maps have found from the disk; says how many reads of it that takes.
+    /// Reads the located blocks from the disk, coalescing nearby ones. Returns the number of disk reads.
     fn gather(&mut self, context: &mut DiskContext, reader: Reader, found: Vec<Shown<'static>>) -> usize {
         let mut pieces = Vec::with_capacity(found.len());
         let mut places = Vec::with_capacity(found.len());
@@ -458,7 +459,7 @@ impl Group {
         count
     }
 
-    /// Reads what is to be filled from the clone's base.
+    /// Reads the next range to flatten from the clone's base.
     pub(super) fn gather_fill(&mut self, context: &mut DiskContext, mut plan: FillPlan) {
         let found = std::mem::take(&mut plan.found);
         self.gather(context, Reader::Filling(plan), found);
@@ -469,8 +470,8 @@ impl Group {
         self.gather(context, Reader::Reverting(write), found);
     }
 
-    /// Pieces of a read have come from the disk, with what lies between them. What is lost of them is to be asked for, of the replicas of
-    /// its volume.
+    /// Handles a coalesced disk read: verifies each piece of a client's read in it. Returns the corrupt pieces, which
+    /// the caller has repaired from other replicas.
     pub(crate) fn block_read(
         &mut self,
         context: &mut DiskContext,
@@ -481,7 +482,7 @@ impl Group {
         let mut lost = Vec::new();
         let mut begin = None;
         for place in places {
-            // The read may have ended with one of the pieces before.
+            // An earlier piece may have completed the read.
             let Some(gathering) = self.reads.gathering.get_mut(read) else {
                 break;
             };
@@ -512,7 +513,7 @@ impl Group {
         lost
     }
 
-    /// A volume is gone from this disk: what is being read of it for this one may never come.
+    /// Makes reads retry that wait for blocks of `gone`, a base that was dropped from this disk.
     pub(crate) fn base_gone(&mut self, context: &mut DiskContext, gone: GroupId) {
         let mut waiting = Vec::new();
         for (read, gathering) in self.reads.gathering.iter() {
@@ -574,7 +575,7 @@ impl Group {
         gathering.pieces[piece] = ReadPiece::Zeros(0);
         match result {
             Ok(ready) => gathering.pieces[piece] = ready,
-            // A block that is lost for good is said to be, even if others are still being looked for.
+            // A permanent failure takes precedence over a retry of other pieces.
             Err(failure) if !matches!(gathering.failure, Some(GatewayResult::Failed(_))) => {
                 gathering.failure = Some(failure);
             }
@@ -649,7 +650,7 @@ fn blocks_of(query: Query) -> Option<Range<u64>> {
     }
 }
 
-/// Adds a stretch to the extents of a status; whether there is room for more.
+/// Adds a range to the extents of a block status reply. Returns `false` if they are full.
 fn note_extent(extents: &mut Vec<StatusExtent>, shown: &Shown<'_>, extents_max: u32) -> bool {
     let allocation = match shown.content {
         ShownContent::Data { .. } | ShownContent::InBackup => Allocation::Data,

@@ -45,9 +45,9 @@ use crate::log::FrameRead;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// What a follower is sent in one turn: the longest entry, so that volumes get equal shares whatever their write sizes.
+/// What a follower is sent in one turn at a link: the longest entry, so that write sizes do not affect fairness.
 pub(super) const TURN_BYTES: usize = 1 << 20;
-/// What an entry without payload counts for.
+/// What an entry without payload is charged against the flow-control window.
 const ENTRY_BYTES_MIN: usize = 1 << 10;
 
 /// What a leader has in flight to one member.
@@ -57,18 +57,18 @@ struct Follower {
     /// The last entry and the bytes of each append that is not acknowledged.
     sent: VecDeque<(EntryId, usize)>,
     sent_bytes: usize,
-    /// Those of them that have not left yet.
+    /// The appends in `sent` that still wait for their payload to be read from the disk.
     held: Outbox,
-    /// When it last answered, or had nothing to answer.
+    /// When the follower last responded, or last had nothing in flight.
     heard: Timestamp,
     is_paced: bool,
-    /// It is in its link's queue for a turn.
+    /// Whether the follower is queued for a turn at its link.
     is_waiting: bool,
-    /// What is left of its turn; 0 outside of one.
+    /// The bytes that the follower may still be sent in its current turn at the link; 0 outside of one.
     turn_bytes: usize,
 }
 
-/// What a leader keeps for its members.
+/// A leader's flow-control state for each of its followers.
 #[derive(Default)]
 pub(super) struct Followers {
     list: Vec<Follower>,
@@ -113,7 +113,7 @@ impl Follower {
     }
 }
 
-/// How far raft-rs is with a follower.
+/// A copy of raft-rs's `Progress` for one follower.
 #[derive(Clone, Copy)]
 struct Position {
     state: ProgressState,
@@ -203,7 +203,7 @@ impl Group {
         }
     }
 
-    /// What an entry counts for in a window.
+    /// The bytes that an entry is charged against the flow-control window.
     pub(super) fn entry_bytes(&self, index: u64, header: &Bytes) -> usize {
         match self.node.store().get(index).map(|kept| kept.payload.len()) {
             Some(bytes @ 1..) if !EntryHeader::is_elided(header) => bytes,
@@ -211,7 +211,7 @@ impl Group {
         }
     }
 
-    /// Leaves in an append what one message takes. Returns the rest, and the bytes of what is left.
+    /// Truncates an append to what fits into one message. Returns the remainder, and the bytes of the truncated append.
     fn split_append(&self, wire: &mut RaftMessage) -> (Option<RaftMessage>, usize) {
         let (mut total, withheld): (usize, Option<u64>) =
             (0, self.witnessing.first_withheld(self.members.applied(), wire.to));
@@ -236,7 +236,7 @@ impl Group {
         (None, total)
     }
 
-    /// Sends one message, or takes it back. Returns whether it was sent.
+    /// Sends an append if flow control allows, or else rewinds the follower's next index. Returns whether it sent.
     fn send_within_window(
         &mut self,
         context: &mut DiskContext,
@@ -285,8 +285,8 @@ impl Group {
         true
     }
 
-    /// Whether anything but the link's window keeps entries from a follower: its free space, or the limits on rebuilds. Entries that are
-    /// not committed were admitted with its space in mind.
+    /// Whether the follower's free space and the limits on rebuilds allow sending entries from `first` on. Uncommitted
+    /// entries always may be sent, since admission control has accounted for them.
     fn may_send_from(&mut self, context: &mut DiskContext, to: ReplicaId, first: u64) -> bool {
         if let Some(withheld) = self.witnessing.first_withheld(self.members.applied(), to) {
             return first < withheld;
@@ -300,7 +300,7 @@ impl Group {
                 || (context.catch_up.admits_append(self.spec.group, context.now) && self.feed().may_feed(context, to)))
     }
 
-    /// Queues the paced followers that have something to be sent, and leaves those to raft-rs that were sent everything.
+    /// Queues flow-controlled followers for a turn at their link, and leaves caught-up ones to raft-rs again.
     pub(super) fn pace_followers(&mut self, context: &mut DiskContext) {
         for place in 0..self.followers.list.len() {
             if self.followers.list[place].is_paced {
@@ -339,7 +339,7 @@ impl Group {
         }
     }
 
-    /// It is the turn of the follower on this disk.
+    /// Sends appends to the follower on `disk`, whose turn at the link has come.
     pub(crate) fn take_turn(&mut self, context: &mut DiskContext, disk: DiskId) {
         let Some(place) = self
             .followers
@@ -359,14 +359,14 @@ impl Group {
             has_advanced = true;
         }
         self.followers.list[place].turn_bytes = 0;
-        // Otherwise it waits for something that drives the group, such as old headers.
+        // A follower that got nothing is not requeued: it waits for an event, such as a read of old headers.
         if has_advanced {
             self.pace(context, place);
         }
         self.prepare_next_appends(context);
     }
 
-    /// Releases the payload that was sent, and fetches what raft-rs has found missing: a state, or old headers.
+    /// Frees payload that was sent, and starts what raft-rs has asked for: a state transfer, or a read of old headers.
     #[inline]
     pub(super) fn prepare_next_appends(&mut self, context: &mut DiskContext) {
         let first_withheld = |to: ReplicaId| self.witnessing.first_withheld(self.members.applied(), to);
@@ -400,7 +400,7 @@ impl Group {
         self.position(to).is_some_and(|position| position.next > next)
     }
 
-    /// Passes a follower's response of this term to raft-rs, and follows what that makes of it.
+    /// Passes a follower's response to raft-rs, frees its window, and discards obsolete appends.
     pub(super) fn step_response(&mut self, context: &mut DiskContext, wire: &RaftMessage, message: Message) {
         let (from, index): (ReplicaId, u64) = (wire.from, wire.index.get());
         let Some(follower) = self.followers.get_mut(from) else {
@@ -436,7 +436,7 @@ impl Group {
         }
     }
 
-    /// Sends an empty append after the last one, unless raft-rs does that.
+    /// Sends an empty append after the last one in flight, to detect a loss, unless raft-rs does that itself.
     fn check_delivery(&mut self, context: &mut DiskContext, to: ReplicaId, last: EntryId) {
         let is_paced: bool = self.followers.get_mut(to).is_some_and(|follower| follower.is_paced);
         if !is_paced
@@ -469,13 +469,13 @@ impl Group {
         }
     }
 
-    /// What was sent to a follower may be lost: Raft probes it until it answers.
+    /// Discards the appends in flight to a follower, which may be lost. Raft probes it until it answers.
     pub(super) fn unreachable(&mut self, context: &mut DiskContext, replica: ReplicaId) {
         self.discard_appends(context, replica, self.node.raft.msgs.len());
         self.node.report_unreachable(replica.get());
     }
 
-    /// The link to a member has broken, and its queues are gone.
+    /// Resets replication and state transfer to a member whose link has broken, and has lost its queued messages.
     pub(crate) fn link_lost(&mut self, context: &mut DiskContext, replica: ReplicaId) {
         self.unreachable(context, replica);
         self.catch_up.end_streams(context, Some(replica));
@@ -485,7 +485,7 @@ impl Group {
         }
     }
 
-    /// A replica that does not answer must not keep the window that it shares with the other replicas of its disk.
+    /// Frees the window of followers that have timed out, since they share it with the other replicas on their disk.
     pub(super) fn tick_followers(&mut self, context: &mut DiskContext) {
         for place in 0..self.followers.list.len() {
             let follower: &Follower = &self.followers.list[place];
@@ -507,7 +507,7 @@ impl Group {
         self.catch_up.end_streams(context, only);
     }
 
-    /// These entries have become durable.
+    /// Frees the payload of entries that have become durable, unless a flow-controlled follower is about to need it.
     pub(super) fn release_or_retain(&mut self, context: &DiskContext, entries: RangeInclusive<u64>) {
         let first_withheld = |to: ReplicaId| self.witnessing.first_withheld(self.members.applied(), to);
         self.followers
@@ -515,7 +515,8 @@ impl Group {
             .release_or_retain(context, &mut self.node, entries, first_withheld);
     }
 
-    /// The beginnings of neighbouring frames were read back. After an error each is read alone, since a payload may have caused it.
+    /// Handles a coalesced read of log frame headers. After an error each is reread alone, since a payload between them
+    /// may have caused it.
     pub(crate) fn joint_fetch_read(
         &mut self,
         context: &mut DiskContext,
@@ -532,7 +533,7 @@ impl Group {
         }
     }
 
-    /// A frame's header was read back, or the beginning of one.
+    /// Handles the read of a log frame's header for a lagging follower.
     pub(crate) fn fetch_read(
         &mut self,
         context: &mut DiskContext,
@@ -548,8 +549,8 @@ impl Group {
         }
     }
 
-    /// What a follower lacks cannot be read back here. Payload is fetched from a peer, a frame's header is not: a replica
-    /// that has the entries leads on, and sends them. If there is none raft-rs asks again after the next heartbeat.
+    /// Transfers leadership, because entry headers that a follower lacks are unreadable here. Unlike payload, they
+    /// cannot be fetched from a peer. If no replica takes over, raft-rs asks again after the next heartbeat.
     fn give_way(&mut self, context: &mut DiskContext) {
         if !self.is_leader() {
             return;
@@ -575,7 +576,7 @@ impl Group {
         Some(held.hold(context, group, self.fetches.next_number(), message, places))
     }
 
-    /// Payloads were read back for a follower.
+    /// Handles payloads that were read from the log for a follower: verifies them, and sends them or has them repaired.
     pub(crate) fn outbox_read(
         &mut self,
         context: &mut DiskContext,
@@ -600,7 +601,8 @@ impl Group {
         }
     }
 
-    /// The repair of a payload has ended. Lost blocks are sent as placeholders. Without a verdict, the follower is probed again.
+    /// Handles the repair of a payload for a follower. Lost blocks are sent as placeholders. If no peer has answered,
+    /// the follower is probed again.
     pub(super) fn outbox_repaired(&mut self, context: &mut DiskContext, entry: HeldEntry, outcome: RepairOutcome) {
         let held: Option<&PeerEntry> = self.followers.outbox(entry.to).and_then(|held| held.entry(entry));
         let Some(PeerEntry { index, header, .. }) = held.cloned() else {
@@ -622,7 +624,7 @@ impl Group {
         }
     }
 
-    /// Adds a payload, and sends the messages that are complete at the front.
+    /// Stores a payload that was read back, and sends the follower's queued appends that are complete.
     fn complete_entry(&mut self, context: &mut DiskContext, entry: HeldEntry, payload: Bytes) {
         if self
             .followers

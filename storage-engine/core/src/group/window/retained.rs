@@ -15,13 +15,13 @@ use crate::group::GroupLog;
 use crate::group::proposals::Proposals;
 use crate::mutation::mutated;
 
-/// Consecutive ranges of entries, with the bytes of the first ones, which count against the budget.
+/// Ranges of durable entries whose payload stays in memory for followers, each with its bytes once they are charged.
 #[derive(Default)]
 pub(super) struct Retained {
     ranges: VecDeque<(RangeInclusive<u64>, Option<usize>)>,
 }
 
-/// The budget is this part of what the disk grants to its peers, as a divisor.
+/// Retained payload may use the disk's receive window divided by this.
 const BUDGET_PART: usize = 3;
 
 /// Whether one of these entries is the next for some follower that is sent payload.
@@ -40,7 +40,7 @@ fn is_awaited(
 }
 
 impl Retained {
-    /// These entries have become durable.
+    /// Frees the payload of entries that have become durable, unless a flow-controlled follower is about to need it.
     pub(super) fn release_or_retain(
         &mut self,
         context: &DiskContext,
@@ -72,7 +72,7 @@ impl Retained {
         }
     }
 
-    /// Releases what was sent, or exceeds the budget.
+    /// Frees retained payload that has been sent, or that exceeds the disk's budget.
     #[inline]
     pub(super) fn release(
         &mut self,
@@ -95,7 +95,7 @@ impl Retained {
         }
     }
 
-    /// Returns whether there was any.
+    /// Frees the oldest range of retained payload. Returns `false` if there was none.
     pub(super) fn release_oldest(&mut self, context: &mut DiskContext, log: &mut GroupLog) -> bool {
         let Some((entries, bytes)) = self.ranges.pop_front() else {
             return false;

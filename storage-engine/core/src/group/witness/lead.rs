@@ -36,40 +36,40 @@ use crate::membership::Membership;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// Elided entries are released after so many ticks, or when there are so many.
+/// Entries without payload are sent to a witness in batches: after this many ticks, or this many entries.
 const BATCH_TICKS: u32 = 4;
 const BATCH_ENTRIES: u64 = 512;
-/// For so long after a write had to wait, the witness counts as full. Gateways retry more often.
+/// For this long after a write had to wait for it, the witness counts as full. Gateways retry more often.
 const FULL_FOR: Duration = Duration::from_secs(2);
-/// With less room (8 MiB), a witness is about to fill.
+/// With less free capacity than this (8 MiB), a witness is nearly full.
 const CROWDED_BLOCKS: u64 = 2048;
 
-/// What the leader of a group with a witness knows.
+/// A leader's record of which entries the data replicas all have (are *mirrored*), and of what its witnesses are sent.
 pub(super) struct Mirroring {
     mirrored: EntryId,
-    /// When it last advanced.
+    /// When the index that all data voters have acknowledged last advanced.
     mirrored_at: Timestamp,
-    /// Without payload, witnesses are sent the entries up to here.
+    /// The last entry that witnesses may be sent while they get no payload.
     released: u64,
     ticks: u32,
     pub(super) sends_payload: bool,
     pub(super) watches: Vec<Watch>,
-    /// The commit index at the election, and the witnesses that have shown that they lacked it.
+    /// The commit index when this leader was elected. `lacking` lists the witnesses known to have lacked it.
     inherited: u64,
     inherited_term: u64,
     lacking: Vec<ReplicaId>,
-    /// No later entry was committed under earlier members.
+    /// An upper bound of the entries that were committed under an earlier membership.
     pub(super) settled: u64,
     /// Until then writes count as waiting for the witness's space.
     full_until: Timestamp,
     /// A data voter that has asked to be demoted.
     pub(super) asking: Option<ReplicaId>,
-    /// The witness's greatest room since it has been sent payload.
+    /// The witness's greatest free capacity since it began to get payload.
     room_blocks_max: u64,
 }
 
 impl Mirroring {
-    /// The highest index that is known to be mirrored under the present members.
+    /// The highest committed index that is known to be durable on two data voters, under the current membership.
     fn mirrored_now(
         &self,
         context: &DiskContext,
@@ -103,7 +103,7 @@ impl Mirroring {
 }
 
 impl Witnessing {
-    /// If the member is a witness: the first entry that it is not sent now.
+    /// For a witness, the first entry that it is not sent yet; `None` for any other member.
     #[inline]
     pub(in crate::group) fn first_withheld(&self, members: &Membership, to: ReplicaId) -> Option<u64> {
         let mirroring: &Mirroring = self.mirroring.as_deref()?;
@@ -116,7 +116,7 @@ impl Witnessing {
             })
     }
 
-    /// The replica has been elected, or a witness was added.
+    /// Starts tracking what the data replicas have, after this replica is elected or a witness is added.
     pub(in crate::group) fn begin_mirroring(
         &mut self,
         context: &DiskContext,
@@ -175,13 +175,13 @@ impl Witnessing {
         mirroring.is_some_and(|mirroring| index <= mirroring.mirrored.index.get())
     }
 
-    /// Whether a witness has answered a message that named the present mirrored entry.
+    /// Whether a witness has acknowledged the current index up to which it may drop payload.
     pub(in crate::group) fn knows_mirrored(&self, lease: &Lease, term: u64, witness: ReplicaId) -> bool {
         let mirroring: Option<&Mirroring> = self.mirroring.as_deref();
         mirroring.is_some_and(|mirroring| lease.last_answer(term, witness) > Some(mirroring.mirrored_at))
     }
 
-    /// Time passes.
+    /// A leader's tick: tracks the witness's free space, and releases the next batch of entries without payload to it.
     pub(super) fn tick(&mut self, context: &DiskContext, members: &Members, space: &FollowerSpace) {
         let room: Option<Room> = self.witness_room(context, members, space);
         let Some(mirroring) = &mut self.mirroring else {
@@ -198,7 +198,7 @@ impl Witnessing {
         }
     }
 
-    /// Puts the mirrored entry into an append or a heartbeat.
+    /// Adds to an append or heartbeat the last entry that all data voters have, up to which a witness may drop payload.
     #[inline]
     pub(in crate::group) fn tell_mirrored(&self, wire: &mut RaftMessage) {
         if let Some(mirroring) = &self.mirroring {
@@ -206,7 +206,7 @@ impl Witnessing {
         }
     }
 
-    /// A follower has answered. Returns whether that shows for the first time that it lacks inherited entries.
+    /// Notes a response. Returns whether it first shows that its follower lacks entries committed before this term.
     #[cold]
     pub(in crate::group) fn note_answer(&mut self, term: u64, wire: &RaftMessage) -> bool {
         let Some(mirroring) = self.mirroring.as_mut().filter(|_| wire.term.get() == term) else {
@@ -215,7 +215,7 @@ impl Witnessing {
         if wire.kind == RaftKind::HeartbeatResponse && wire.commit_term.get() != 0 {
             mirroring.asking = Some(wire.from);
         }
-        // No entry after the hint is the leader's, and none before it has a later term than the one named.
+        // The follower's log differs from the leader's after the hint, and has no later term than `log_term` before it.
         let lacks: bool = wire.kind == RaftKind::AppendResponse
             && wire.reject
             && (wire.reject_hint.get() < mirroring.inherited
@@ -227,7 +227,7 @@ impl Witnessing {
         false
     }
 
-    /// The least room of a voting witness, beyond what it would have to store of the writes in flight.
+    /// The least free space of any voting witness, less the writes in flight that it would have to store.
     pub(super) fn witness_room(&self, context: &DiskContext, members: &Members, space: &FollowerSpace) -> Option<Room> {
         let mirrored: u64 = self.mirroring.as_ref()?.mirrored.index.get();
         let since: Timestamp = context.now.before(context.config.timing.election_timeout());
@@ -237,7 +237,7 @@ impl Witnessing {
             .min_by_key(|room| room.room_blocks)
     }
 
-    /// The same, if the witness is sent payload. Otherwise its space holds nothing up.
+    /// The witness's free space, if it is being sent payload. Otherwise `None`, since its space limits nothing.
     #[inline]
     pub(in crate::group) fn needed_witness_room(
         &self,
@@ -249,8 +249,8 @@ impl Witnessing {
         self.witness_room(context, members, space)
     }
 
-    /// Whether flattening and restores must wait. They may use a quarter of the witness's room, or half for what a reader awaits. The
-    /// rest is for writers, also for those of other volumes.
+    /// Whether flattening and restores must wait. They may use a quarter of the witness's free space, or half for
+    /// blocks that a reader waits for. The rest is for clients' writes, also of other volumes.
     pub(in crate::group) fn spares_witness(
         &self,
         context: &DiskContext,
@@ -266,8 +266,8 @@ impl Witnessing {
         })
     }
 
-    /// If the witness is about to fill: the index after which snapshots hold blocks there. A new leader may not know the mirrored
-    /// index, and then names only those of its own time.
+    /// If the witness is nearly full: the log index after which snapshots pin blocks on it. A new leader may not know
+    /// that index, and uses the commit index at its election.
     pub(in crate::group) fn crowds_witness_after(
         &self,
         context: &DiskContext,
@@ -305,13 +305,13 @@ impl Witnessing {
         waits
     }
 
-    /// Whether writes have lately waited for that.
+    /// Whether writes have recently waited for space on the witness.
     pub(in crate::group) fn is_witness_full(&self, now: Timestamp) -> bool {
         let mirroring: Option<&Mirroring> = self.mirroring.as_deref();
         mirroring.is_some_and(|mirroring| mirroring.sends_payload && now < mirroring.full_until)
     }
 
-    /// Leaves out the payload of the mirrored entries of an append to a witness.
+    /// Strips the payload from those entries of an append to a witness that all data voters have.
     pub(super) fn elide(&self, context: &DiskContext, wire: &mut RaftMessage) {
         let is_elided =
             |index: LogIndex| self.is_mirrored(index.get()) || mutated!(context.seeded, WitnessNeverGetsPayload);

@@ -1,4 +1,4 @@
-//! Changes of the members in a group with a witness: which are safe, and those that the leader makes by itself.
+//! Membership changes in a group with a witness: which are safe, and those that the leader makes automatically.
 //!
 //! # Keeping the invariant
 //! Under one set of members, the mirrored index waits for all data voters. But a witness may have elided entries under earlier members:
@@ -28,7 +28,7 @@ use crate::membership::Membership;
 use crate::mutation::mutated;
 
 impl Witnessing {
-    /// Refuses a change that would leave the witness beside a data voter that lacks elided entries.
+    /// Refuses a change that would leave the witness beside a data voter which lacks payload that it has dropped.
     pub(in crate::group) fn check_mirrored(
         &self,
         context: &DiskContext,
@@ -57,7 +57,7 @@ impl Witnessing {
         }
     }
 
-    /// Whether a voting witness may skip the entries up to `index`, because another one has them. That one then has to stay.
+    /// Whether a voting witness may skip the entries up to `index`, because another has them, which must then stay.
     pub(in crate::group) fn is_left_to_other_witness(
         &mut self,
         node: &RawNode<GroupLog>,
@@ -76,7 +76,7 @@ impl Witnessing {
         is_left
     }
 
-    /// A leader has applied a change, and raft-rs is about to count by the new members.
+    /// Records the commit index at a membership change, before raft-rs counts quorums by the new members.
     pub(in crate::group) fn settle(&mut self, context: &DiskContext, members: &Members, log: &RaftLog<GroupLog>) {
         match &mut self.mirroring {
             Some(own) if has_witness(members.applied().all()) => own.settled = own.settled.max(log.committed),
@@ -106,7 +106,7 @@ impl Witnessing {
             .min_by_key(|voter| matched(node, *voter));
         let demoted: ReplicaId = match last {
             None => goes_alone.then_some(witness.replica)?,
-            // It may only be the leader's own disk that is late.
+            // Demote the follower only if it lags or is down: the late disk may be the leader's own.
             Some(last) if goes_alone => {
                 Some(last).filter(|last| matched(node, *last) < matched(node, leader) || !is_live(*last))?
             }

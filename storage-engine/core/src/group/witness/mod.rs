@@ -34,27 +34,27 @@ use crate::map::Missing;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// A witness that lacks no more entries counts as close. One that lacks more is sent a state instead.
+/// A witness that lags by at most this many entries counts as caught up. One that lags more gets a state transfer.
 pub(super) const WITNESS_LAG_MAX: u64 = 4096;
-/// Election timeouts for which a refused vote lets a witness campaign.
+/// Election timeouts for which a witness may campaign after it has refused a candidate with a shorter log.
 const NEEDED_TIMEOUTS: u32 = 3;
-/// Otherwise it lets so many pass without a leader.
+/// Election timeouts without a leader that a witness otherwise lets pass before it campaigns.
 const SKIPPED_TIMEOUTS: u32 = 3;
-/// For so long a data replica asks to be demoted. Its leader repeats the offer that causes it every second.
+/// How long a data replica keeps asking to be demoted. Its leader repeats the offer that causes this every second.
 const ASKS_FOR: Duration = Duration::from_secs(3);
 
 /// What a member of a group with a witness keeps in memory.
 #[derive(Default)]
 pub(super) struct Witnessing {
-    /// While it leads.
+    /// On a leader: what the data replicas have, and what witnesses are sent.
     mirroring: Option<Box<lead::Mirroring>>,
-    /// On a witness: the last mirrored entry that a leader has named, until it is applied.
+    /// On a witness: the last entry that the leader says the data replicas have, until it is applied here.
     told: Option<EntryId>,
-    /// On a witness: until then it may campaign.
+    /// On a witness: the time until which it may campaign, because it has entries that a candidate lacks.
     needed_until: Timestamp,
     /// On a witness: election timeouts since it last heard from a leader.
     timeouts: u32,
-    /// On a data replica: until then it asks to be demoted.
+    /// On a data replica: the time until which it asks its leader to demote it.
     asks_until: Timestamp,
 }
 
@@ -78,12 +78,12 @@ impl Witnessing {
         !self.is_needed(now) && self.timeouts <= SKIPPED_TIMEOUTS
     }
 
-    /// The replica has no space to catch up unless it discards its state.
+    /// Starts asking the leader for demotion, because the replica must discard its state to have space to catch up.
     pub(super) fn ask_for_demotion(&mut self, now: Timestamp) {
         self.asks_until = now.after(ASKS_FOR);
     }
 
-    /// Puts that into a heartbeat response.
+    /// Sets the flag in a heartbeat response by which this replica asks to be demoted.
     pub(super) fn tell_demotion(&self, now: Timestamp, answer: &mut RaftMessage) {
         answer.commit_term = Term((now < self.asks_until).into());
     }
@@ -96,13 +96,13 @@ impl Group {
         self.witnessing.is_leading() | self.map.is_witness()
     }
 
-    /// A data replica never stores an entry without its payload.
+    /// Whether an append may be stored. A data replica refuses entries whose payload was stripped for a witness.
     #[inline]
     pub(super) fn may_store(&self, append: &RaftMessage) -> bool {
         self.map.is_witness() || !append.entries.iter().any(|entry| EntryHeader::is_elided(&entry.header))
     }
 
-    /// Takes the mirrored entry from a message of the leader.
+    /// On a witness, takes from a leader's message the last entry that the data replicas have.
     #[cold]
     pub(super) fn hear_mirrored(&mut self, context: &DiskContext, wire: &RaftMessage) {
         let index: LogIndex = match mutated!(context.seeded, WitnessFreesAtCommit) {
@@ -114,19 +114,19 @@ impl Group {
         self.witnessing.told = self.witnessing.told.max(Some(EntryId { index, term }));
     }
 
-    /// Called after entries were applied or proposed.
+    /// Advances the index up to which a witness drops payload, after entries were applied or proposed.
     #[cold]
     pub(super) fn follow_mirrored(&mut self, context: &mut DiskContext) {
         self.watch_data_voters(context);
         if let Some(told) = self.witnessing.told {
-            // Both are committed, so the earlier one is mirrored too.
+            // Both entries are committed, so the data replicas have the earlier one too.
             let (index, term): (LogIndex, Term) = (LogIndex(self.applied.index()), Term(self.applied.term()));
             self.map.raise_mirrored(told.min(EntryId { index, term }));
             self.witnessing.told.take_if(|told| told.index <= index);
         }
     }
 
-    /// Frees a little of what is mirrored. Returns `false` if it waits for leaves.
+    /// On a witness, frees some blocks that the data replicas have. Returns `false` if it waits for evicted map leaves.
     pub(super) fn free_mirrored(&mut self, context: &mut DiskContext, slots_max: u64) -> bool {
         context.ledger.note_merge(context.now);
         let missing: Missing = self.map.free_mirrored(slots_max);
@@ -136,7 +136,7 @@ impl Group {
         has_advanced
     }
 
-    /// A message is about to be stepped. If it asks for a vote that this witness must refuse, the witness has to lead for a moment.
+    /// Checks a vote request. If a witness has a longer log than the candidate, it must lead briefly to pass it on.
     #[cold]
     pub(super) fn note_candidate(&mut self, context: &DiskContext, wire: &RaftMessage) {
         if !matches!(wire.kind, RaftKind::RequestPreVote | RaftKind::RequestVote) {
@@ -150,13 +150,13 @@ impl Group {
         self.witnessing.needed_until = context
             .now
             .after(context.config.timing.election_timeout() * NEEDED_TIMEOUTS);
-        // It has let its own timeout pass already, and campaigns with the next tick.
+        // The witness has let its own election timeout pass already, so it campaigns on the next tick.
         if !was_needed && raft.leader_id == raft::INVALID_ID {
             raft.election_elapsed = raft.election_elapsed.max(raft.randomized_election_timeout());
         }
     }
 
-    /// A witness that leads sends no elided entry on, and hands over as soon as it can.
+    /// On a witness that leads, compacts the entries that have no payload, and transfers leadership as soon as it can.
     #[cold]
     pub(super) fn hand_over_from_witness(&mut self, context: &mut DiskContext) {
         let Some(mirrored) = self.map.mirrored().filter(|_| self.is_leader()) else {
@@ -169,7 +169,7 @@ impl Group {
         }
     }
 
-    /// Advances the mirrored index, and decides whether witnesses get payload.
+    /// Advances the index that all data voters have acknowledged, and decides whether witnesses get payload.
     #[cold]
     pub(super) fn watch_data_voters(&mut self, context: &mut DiskContext) {
         if self.witnessing.is_leading() && self.is_leader() {
@@ -189,7 +189,7 @@ impl Group {
             succession: &self.succession,
         };
         let (is_any_late, is_any_away): (bool, bool) = observer.observe(context, &mut watches);
-        // A slow voter is better than a full witness.
+        // Waiting for a slow data voter is better than sending payload to a full witness.
         let is_of_use = || {
             let is_full: bool = self
                 .witnessing
@@ -225,7 +225,7 @@ impl Group {
         );
     }
 
-    /// Time passes for the leader of a group with a witness. It proposes the promotion or demotion that is due ([`members`]).
+    /// The tick of a leader with a witness: proposes the promotion or demotion that is due ([`members`]).
     #[cold]
     pub(super) fn tick_mirroring(&mut self, context: &mut DiskContext) {
         self.witnessing.tick(context, &self.members, &self.follower_space);
@@ -250,7 +250,7 @@ impl Group {
         }
     }
 
-    /// Makes an append fit for its recipient. Returns `false` if it is not to be sent.
+    /// Adapts an append for a witness, by stripping payload or offering a state. Returns whether to send it.
     pub(super) fn adapt_append(
         &mut self,
         context: &mut DiskContext,
@@ -260,7 +260,7 @@ impl Group {
         let Some(withheld) = self.witnessing.first_withheld(self.members.applied(), wire.to) else {
             return true;
         };
-        // Only a state tells a new replica that it is a witness.
+        // Only a state transfer tells a new replica that it is a witness.
         let is_new: bool = wire.index.get() == BASE && self.spec.replica_last() < wire.to;
         let is_far: bool = wire.index.get() + WITNESS_LAG_MAX < self.applied.index();
         let is_offered: bool = (is_new || is_far) && self.offer_to_witness(context, wire.to);

@@ -6,7 +6,7 @@
 //! The leader's own disk is watched in the same way.
 //!
 //! After a short pause, payload stops with the voter's next acknowledgement, and writes wait for what it has missed. Otherwise the two
-//! followers could share a full link for ever. Only after an outage does it go on until the voter is near.
+//! followers could share a full link forever. Only after an outage does it go on until the voter is near.
 
 use std::time::Duration;
 
@@ -22,23 +22,24 @@ use crate::group::{GroupLog, MESSAGES_IN_FLIGHT_MAX};
 
 use crate::time::Timestamp;
 
-/// With a tick of 50 ms, the shorter one stalls a write for at most 80 ms.
+/// Bounds on how long a data voter may stall before the witness gets payload. With a tick of 50 ms, the lower one
+/// delays a write by at most 80 ms.
 const PATIENCE_MIN: Duration = Duration::from_millis(30);
 const PATIENCE_MAX: Duration = Duration::from_millis(500);
-/// With less in flight, a link does not explain a pause.
+/// With fewer bytes in flight, a link is too idle to explain a pause in a voter's acknowledgements.
 const BUSY_BYTES_MIN: usize = 2 << 20;
-/// Each acknowledgement takes this part off the longest pause, as a divisor.
+/// Each acknowledgement shrinks the remembered longest pause by this fraction, as a divisor.
 const DECAY: u32 = 64;
 
 /// The progress of one data voter.
 pub(super) struct Watch {
     replica: ReplicaId,
     matched: u64,
-    /// Since when it has lacked entries without acknowledging any.
+    /// Since when the voter has lacked entries without acknowledging any.
     waits_since: Option<Timestamp>,
-    /// The longest such time of late.
+    /// The longest recent pause between the voter's acknowledgements.
     pause: Duration,
-    /// It has not been near since an outage, or since the election.
+    /// Whether the voter has yet to catch up after an outage, or after the election.
     is_returning: bool,
 }
 
@@ -57,13 +58,13 @@ impl Watch {
         (self.pause * 2).clamp(PATIENCE_MIN, PATIENCE_MAX)
     }
 
-    /// The voter has the log up to `matched` of `last`. Returns for how long it has made no progress. No pause counts as longer than
-    /// `explained`.
+    /// Records that the voter has the log up to `matched` of `last`. Returns for how long it has made no progress. A
+    /// pause is remembered as at most `explained`.
     fn observe(&mut self, matched: u64, last: u64, now: Timestamp, explained: Duration) -> Duration {
         if matched > std::mem::replace(&mut self.matched, matched)
             && let Some(since) = self.waits_since.take()
         {
-            // One outage must not make the leader patient.
+            // Cap the pause, so that one outage does not raise the timeout for long.
             self.pause = now
                 .since(since)
                 .min(self.patience().min(explained))
@@ -76,7 +77,7 @@ impl Watch {
     }
 }
 
-/// What a leader judges its data voters by.
+/// The parts of a leader's state by which it judges whether its data voters are late.
 pub(super) struct Observer<'a> {
     pub(super) node: &'a RawNode<GroupLog>,
     pub(super) members: &'a Members,
@@ -84,7 +85,7 @@ pub(super) struct Observer<'a> {
 }
 
 impl Observer<'_> {
-    /// Brings the watches up to date. Returns whether some data voter is late, and whether one is away.
+    /// Updates the progress of all data voters. Returns whether any is late, and whether any is offline or far behind.
     pub(super) fn observe(&self, context: &DiskContext, watches: &mut Vec<Watch>) -> (bool, bool) {
         let (mut is_any_late, mut is_any_away): (bool, bool) = (false, false);
         for voter in self.members.applied().data_voters() {
@@ -113,7 +114,7 @@ impl Observer<'_> {
         let flushes_slowly =
             || self.succession.recent_wait(voter.replica) > (own_wait * SERVICE_TIME_RATIO).max(PATIENCE_MIN * 2);
         if waited <= PATIENCE_MIN {
-            // Its acknowledgement of old entries is no progress for the writes that wait.
+            // Acknowledging old entries does not help the writes that are waiting.
             return is_link_idle && matched < self.node.raft.raft_log.committed && flushes_slowly();
         }
         let waited: Duration = waited.saturating_sub(context.link_delay(voter.disk));
@@ -155,7 +156,7 @@ impl Observer<'_> {
             && (matched < log.truncated()
                 || matched + (MESSAGES_IN_FLIGHT_MAX as u64) < committed
                 || log.bytes_after(matched).saturating_sub(log.bytes_after(committed)) > CLOSE_BYTES_MAX as u64 / 2);
-        // Until it acknowledges something, the outage goes on.
+        // The outage counts as continuing until the voter acknowledges something.
         watch.is_returning = is_far
             || watch
                 .waits_since
