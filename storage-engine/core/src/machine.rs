@@ -4,7 +4,7 @@ mod commands;
 mod deadline;
 mod dirty;
 mod links;
-mod lost;
+mod lost_replica;
 mod reads;
 mod repair;
 mod stalls;
@@ -59,7 +59,7 @@ struct Running {
     groups: BTreeMap<GroupId, Group>,
     /// The id of the last replica of each group that was dropped here. That id and lower ones are never accepted again.
     dropped: BTreeMap<GroupId, ReplicaId>,
-    lost: BTreeMap<GroupId, lost::LostReplica>,
+    lost: BTreeMap<GroupId, lost_replica::LostReplica>,
     checkpoints: Checkpoints,
     collector: Collector,
     space: Teller,
@@ -361,7 +361,7 @@ impl Core {
                 self.phase = Phase::Running(Box::new(running));
             }
             Err(refusal) => {
-                let failure: Report = Report::DiskFailed(refusal.to_string());
+                let failure = Report::DiskFailed(refusal.to_string());
                 effects.extend([Report::RecoveryRefused(rows).into(), failure.into()]);
             }
         }
@@ -385,7 +385,7 @@ fn refuse(event: &Event, effects: &mut Vec<Effect>) {
 
 impl Running {
     fn new(config: &CoreConfig, now: Timestamp, ready: Ready) -> Self {
-        let mut running: Self = Self {
+        let mut running = Self {
             next_tick: now.after(config.timing.tick),
             context: ready.context,
             groups: ready.groups,
@@ -515,7 +515,7 @@ impl Running {
         match message {
             PeerMessage::Raft(wire) => {
                 let Some(group) = self.groups.get_mut(&wire.group) else {
-                    return self.call_to_lost(&wire);
+                    return self.contact_lost_replica(&wire);
                 };
                 self.dirty.insert(wire.group);
                 group.step(&mut self.context, from, wire);

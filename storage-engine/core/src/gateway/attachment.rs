@@ -42,7 +42,7 @@ const DETACH_PAUSE: Duration = Duration::from_millis(20);
 
 /// An unused attachment that is being released.
 #[derive(Clone, Copy, Debug)]
-struct GivingBack {
+struct Detaching {
     epoch: Epoch,
     since: Timestamp,
     asked: Option<SentRequest>,
@@ -62,7 +62,7 @@ pub(super) struct Attachment {
     asked: Option<SentRequest>,
     /// When the connection was opened that caused the last attach request, unless that was a renewal.
     asked_for: Option<Opened>,
-    giving_back: Option<GivingBack>,
+    detaching: Option<Detaching>,
     /// Since when attaching has failed because another node holds the volume.
     busy_since: Option<Timestamp>,
     not_before: Timestamp,
@@ -78,7 +78,7 @@ impl Attachment {
             is_renewal: holder.client().is_some(),
             asked: None,
             asked_for: None,
-            giving_back: None,
+            detaching: None,
             busy_since: None,
             not_before: Timestamp::default(),
         }
@@ -109,12 +109,12 @@ impl Attachment {
     }
 
     pub(super) fn is_detached(&self) -> bool {
-        self.epoch.is_none() && self.giving_back.is_none()
+        self.epoch.is_none() && self.detaching.is_none()
     }
 
     pub(super) fn is_reply(&self, request: u64) -> bool {
-        let giving_back = self.giving_back.and_then(|giving_back| giving_back.asked);
-        [self.asked, giving_back]
+        let detaching = self.detaching.and_then(|detaching| detaching.asked);
+        [self.asked, detaching]
             .iter()
             .flatten()
             .any(|asked| asked.request == request)
@@ -130,15 +130,15 @@ impl Attachment {
         if self.asked.is_some_and(|asked| asked.disk == lost) {
             self.asked = None;
         }
-        if let Some(giving_back) = &mut self.giving_back {
-            giving_back.asked.take_if(|asked| asked.disk == lost);
+        if let Some(detaching) = &mut self.detaching {
+            detaching.asked.take_if(|asked| asked.disk == lost);
         }
     }
 
     /// When to retry a pending detach.
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
-        let waits = self.giving_back.filter(|giving_back| giving_back.asked.is_none());
-        waits.map(|giving_back| giving_back.not_before)
+        let waits = self.detaching.filter(|detaching| detaching.asked.is_none());
+        waits.map(|detaching| detaching.not_before)
     }
 }
 
@@ -181,10 +181,10 @@ impl Gateway {
     }
 
     pub(super) fn attachment_reply(&mut self, context: &mut DiskContext, request: u64, result: GatewayResult) {
-        if let Some(giving_back) = &mut self.attachment.giving_back
-            && let Some(asked) = giving_back.asked.take_if(|asked| asked.request == request)
+        if let Some(detaching) = &mut self.attachment.detaching
+            && let Some(asked) = detaching.asked.take_if(|asked| asked.request == request)
         {
-            return self.given_back(context, asked.to, &result);
+            return self.detach_reply(context, asked.to, &result);
         }
         let Some(asked) = self.attachment.asked.take() else {
             return;
@@ -253,7 +253,7 @@ impl Gateway {
     }
 
     /// Handles the leader's unsolicited notice that this gateway has lost the attachment.
-    pub(super) fn told(&mut self, context: &mut DiskContext, result: &GatewayResult) {
+    pub(super) fn take_fencing_notice(&mut self, context: &mut DiskContext, result: &GatewayResult) {
         if let GatewayResult::Failed(BlockError::Fenced { current }) = result
             && self.attachment.epoch.is_some_and(|epoch| epoch.get() < *current)
         {
@@ -262,7 +262,7 @@ impl Gateway {
     }
 
     /// Adopts the control plane's change of the attachment. The leader notifies a former holder elsewhere.
-    pub(super) fn handed(&mut self, context: &mut DiskContext, change: AttachmentChange, epoch: Epoch) {
+    pub(super) fn attachment_changed(&mut self, context: &mut DiskContext, change: AttachmentChange, epoch: Epoch) {
         if change
             .holder
             .term()
@@ -293,7 +293,7 @@ impl Gateway {
 
     /// A named client has connected, to which the control plane had attached the volume. If the volume has since passed
     /// to another client that is connected here, that one keeps it.
-    pub(super) fn welcome(&mut self, context: &mut DiskContext, holder: Holder) {
+    pub(super) fn admit_named_client(&mut self, context: &mut DiskContext, holder: Holder) {
         if self.attachment.holder == holder || !self.keeps_out(holder) {
             self.hold_for(context, holder);
             self.pump(context);
@@ -319,7 +319,8 @@ impl Gateway {
         if let Some(current) = device.fenced {
             return Err(BlockError::Fenced { current: current.get() });
         }
-        let (holder, is_seated, machine) = (device.holder, device.is_seated, device.admission.machine);
+        let (holder, is_admitted_writer, machine) =
+            (device.holder, device.is_admitted_writer, device.admission.machine);
         if holder != self.attachment.holder {
             if self.keeps_out(holder) {
                 let holder = self.attachment.holder.to_string();
@@ -327,30 +328,30 @@ impl Gateway {
             }
             self.hold_for(context, holder);
         }
-        if !self.is_guarded || is_seated || self.attachment.is_named() {
+        if !self.is_guarded || is_admitted_writer || self.attachment.is_named() {
             return Ok(());
         }
         let peers = self.devices.values_mut();
         let peers: Vec<&mut Device> = peers
             .filter(|device| device.may_write() && device.holder == holder)
             .collect();
-        if peers.iter().any(|device| device.is_seated) {
+        if peers.iter().any(|device| device.is_admitted_writer) {
             let holder = holder.to_string();
             return Err(BlockError::Busy { holder });
         }
         for device in peers {
-            device.is_seated = device.admission.machine == machine;
+            device.is_admitted_writer = device.admission.machine == machine;
         }
         Ok(())
     }
 
     /// Handles the reply to a detach. A refusal by a non-leader or a busy leader is retried, or the next holder would
     /// have to wait for the holder timeout.
-    fn given_back(&mut self, context: &mut DiskContext, asked: ReplicaId, result: &GatewayResult) {
+    fn detach_reply(&mut self, context: &mut DiskContext, asked: ReplicaId, result: &GatewayResult) {
         match result {
             GatewayResult::NotLeader { leader } => self.note_hint(context, asked, *leader),
             GatewayResult::Retry => {}
-            _ => self.attachment.giving_back = None,
+            _ => self.attachment.detaching = None,
         }
     }
 
@@ -362,26 +363,26 @@ impl Gateway {
         }
         if !is_needed && let Some(epoch) = self.attachment.epoch.take() {
             self.attachment.is_renewal = false;
-            self.attachment.giving_back = Some(GivingBack {
+            self.attachment.detaching = Some(Detaching {
                 epoch,
                 since: context.now,
                 asked: None,
                 not_before: context.now,
             });
         }
-        let Some(mut giving_back) = self.attachment.giving_back.take() else {
+        let Some(mut detaching) = self.attachment.detaching.take() else {
             return;
         };
-        let is_waiting = giving_back.asked.is_none();
-        if context.now.since(giving_back.since) > DETACH_TIMEOUT || (is_waiting && is_needed) {
+        let is_waiting = detaching.asked.is_none();
+        if context.now.since(detaching.since) > DETACH_TIMEOUT || (is_waiting && is_needed) {
             return;
         }
-        if is_waiting && context.now >= giving_back.not_before {
-            let epoch = giving_back.epoch;
-            giving_back.asked = self.send(context, GatewayOp::Detach { epoch });
-            giving_back.not_before = context.now.after(DETACH_PAUSE);
+        if is_waiting && context.now >= detaching.not_before {
+            let epoch = detaching.epoch;
+            detaching.asked = self.send(context, GatewayOp::Detach { epoch });
+            detaching.not_before = context.now.after(DETACH_PAUSE);
         }
-        self.attachment.giving_back = Some(giving_back);
+        self.attachment.detaching = Some(detaching);
         context.tallies.gateway_waits(self.spec.group);
     }
 }

@@ -28,7 +28,7 @@ const WINDOW: usize = 32;
 /// How long a replica that refused a read is avoided. It may just not have applied the snapshot yet.
 const REFUSED_PAUSE: Duration = Duration::from_millis(500);
 /// How long a replica that did not deliver a read in time is avoided.
-const SILENT_PAUSE: Duration = Duration::from_secs(10);
+const TIMED_OUT_PAUSE: Duration = Duration::from_secs(10);
 /// The pause before resending a read that a replica did not serve.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// How often the timeout of a background read doubles, so that slow disks are eventually read too.
@@ -157,7 +157,7 @@ impl Gateway {
                     state.retrying_since = None;
                     state
                         .avoided
-                        .insert(sent.to, (Failure::Silent, context.now.after(SILENT_PAUSE)));
+                        .insert(sent.to, (Failure::Silent, context.now.after(TIMED_OUT_PAUSE)));
                 }
             }
         }
@@ -179,7 +179,7 @@ impl Gateway {
             state.doublings = (state.doublings + 1).min(DOUBLINGS_MAX);
             state
                 .avoided
-                .insert(oldest.to, (Failure::Silent, context.now.after(SILENT_PAUSE)));
+                .insert(oldest.to, (Failure::Silent, context.now.after(TIMED_OUT_PAUSE)));
             state.recall(oldest.disk);
         }
     }

@@ -30,7 +30,7 @@ impl Gateway {
             }
             GatewayResult::Retry => {
                 self.send_again(part);
-                self.put_off(context, part);
+                self.backoff(context, part);
             }
             GatewayResult::Failed(BlockError::OutOfRange { .. })
                 if !self.reads_snapshot(part) && !mutated!(context.seeded, RangeRefusalTrusted) =>
@@ -98,7 +98,7 @@ impl Gateway {
             return;
         };
         operation.missing -= 1;
-        let mut handed = None;
+        let mut attachment_changed = None;
         match result {
             GatewayResult::Read(pieces) => {
                 operation.pieces.insert(part.position as u64, pieces);
@@ -110,7 +110,7 @@ impl Gateway {
             GatewayResult::Failed(error) => operation.error = Some(error),
             GatewayResult::Attached { epoch } => {
                 operation.granted = Some(epoch);
-                handed = operation.change.map(|change| (change, epoch));
+                attachment_changed = operation.change.map(|change| (change, epoch));
             }
             GatewayResult::Done
             | GatewayResult::NotLeader { .. }
@@ -121,9 +121,9 @@ impl Gateway {
         if operation.missing > 0 {
             return;
         }
-        if let Some((change, epoch)) = handed {
+        if let Some((change, epoch)) = attachment_changed {
             self.finish(context, part.operation);
-            return self.handed(context, change, epoch);
+            return self.attachment_changed(context, change, epoch);
         }
         if operation.reads_edges && operation.error.is_none() {
             self.split(context, part.operation);

@@ -20,7 +20,7 @@ use cairn_api::ids::Epoch;
 use cairn_format::standing::Opened;
 
 use super::attachment::BUSY_GRACE;
-use super::limit::Held;
+use super::qos::Held;
 use super::{Client, Device, Gateway, Part, reply_now};
 use crate::disk::DiskContext;
 use crate::event::{DeviceId, Machine, Since};
@@ -55,7 +55,7 @@ impl Gateway {
     #[cold]
     pub(super) fn defer_or_refuse(&mut self, context: &mut DiskContext, request: Held) {
         if self.devices.get(&request.device).is_some_and(|own| own.is_superseded) {
-            let client: Client = Client::Device(request.device, request.tag);
+            let client = Client::Device(request.device, request.tag);
             return reply_now(context, client, Err(BlockError::Superseded));
         }
         self.deferred.push(request);
@@ -105,7 +105,7 @@ impl Gateway {
             self.deferred.push(request);
         } else {
             let holder: String = rival.admission.machine.to_string();
-            let client: Client = Client::Device(request.device, request.tag);
+            let client = Client::Device(request.device, request.tag);
             reply_now(context, client, Err(BlockError::Busy { holder }));
         }
         None

@@ -14,7 +14,7 @@ use cairn_api::block::{BlockOp, BlockReply, ReadPiece, Tag};
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 
-use super::limit::Held;
+use super::qos::Held;
 use super::{Device, Gateway};
 use crate::disk::lookups::Lookup;
 use crate::disk::{DiskContext, ReadPurpose, blocks_match};
@@ -163,7 +163,7 @@ impl Gateway {
             && let Some((runs, read)) = self.scattered.remove(request).zip(self.direct.remove(request))
             && self.devices.contains_key(&read.device)
         {
-            let mut lba: Lba = Lba(read.offset / BLOCK_BYTES);
+            let mut lba = Lba(read.offset / BLOCK_BYTES);
             let pieces = runs.into_iter().filter_map(|run| {
                 let first: Lba = lba;
                 lba.0 += run.crcs.len() as u64;
@@ -180,7 +180,7 @@ impl Gateway {
         };
         match data.filter(|data| blocks_match(data, &read.crcs)) {
             Some(data) if self.devices.contains_key(&read.device) => {
-                let piece: ReadPiece = ReadPiece::Data(self.seal.open_blocks(Lba(read.offset / BLOCK_BYTES), data));
+                let piece = ReadPiece::Data(self.seal.open_blocks(Lba(read.offset / BLOCK_BYTES), data));
                 self.answer_direct_read(context, &read, vec![piece]);
             }
             _ => self.restart_read(context, &read),
@@ -218,13 +218,13 @@ impl Gateway {
             ..
         } = *read;
         if self.devices.contains_key(&device) {
-            let op: BlockOp = BlockOp::Read { offset, length };
+            let op = BlockOp::Read { offset, length };
             self.lock(context, Held { device, tag, op, since });
         }
     }
 
     /// Moves fast-path reads that are older than `age_max` to the normal path.
-    pub(super) fn give_up_direct_reads(&mut self, context: &mut DiskContext, age_max: Duration) {
+    pub(super) fn abandon_late_direct_reads(&mut self, context: &mut DiskContext, age_max: Duration) {
         while let Some(oldest) = self.direct.first()
             && self
                 .direct

@@ -21,7 +21,7 @@
 //!   attached, written and detached.
 //!
 //! # QoS limits
-//! A volume's limits ([`limit`]) delay requests before they start, so a waiting request has no locks. Background reads
+//! A volume's limits ([`qos`]) delay requests before they start, so a waiting request has no locks. Background reads
 //! ([`background`]) do not count against them, or a backup would take its clients' IOPS.
 //!
 //! # Volume expansion
@@ -38,9 +38,9 @@ mod complete;
 mod connection;
 mod direct;
 mod inquiry;
-mod limit;
 mod plan;
 mod probe;
+mod qos;
 mod ranges;
 mod retry;
 mod route;
@@ -70,8 +70,8 @@ use crate::ring::Ring;
 use crate::time::Timestamp;
 use attachment::Attachment;
 use cipher::Seal;
-use limit::{Held, Limiter};
 use plan::{EdgeBlock, RequestPiece};
+use qos::{Held, Limiter};
 use ranges::{Range, RangeLocks};
 
 /// The request number of a message that needs no reply, and of an unsolicited reply.
@@ -87,7 +87,7 @@ struct Device {
     /// The epoch that has fenced the device, if any. A fenced device can never write again.
     fenced: Option<Epoch>,
     /// Whether the device belongs to the one anonymous client that may write after a forced detach from this node.
-    is_seated: bool,
+    is_admitted_writer: bool,
     admission: Admission,
     /// Whether the connection predates a deletion or rewrite of the volume, so that all its requests fail.
     is_superseded: bool,
@@ -164,7 +164,7 @@ struct Part {
     is_edge: bool,
     sent: Option<SentRequest>,
     /// If the leader has told the part to retry: when it first did, and when the next attempt is due.
-    put_off: Option<(Timestamp, Timestamp)>,
+    backoff: Option<(Timestamp, Timestamp)>,
 }
 
 #[derive(Clone, Debug)]
@@ -275,7 +275,7 @@ impl Gateway {
             holder,
             sharer,
             fenced: None,
-            is_seated: false,
+            is_admitted_writer: false,
             admission,
             is_superseded: false,
             needs_claim: client.is_none(),
@@ -285,7 +285,7 @@ impl Gateway {
             self.inquiries.ask_for(device);
         }
         if client.is_some() && !holder.is_nobody() {
-            self.welcome(context, holder);
+            self.admit_named_client(context, holder);
         }
     }
 
@@ -612,7 +612,7 @@ impl Gateway {
                     piece,
                     is_edge,
                     sent: None,
-                    put_off: None,
+                    backoff: None,
                 },
             );
             if is_background {
@@ -628,7 +628,7 @@ impl Gateway {
         if let GatewayResult::Members { revision, voters } = &reply.result {
             self.update_members(context, *revision, voters);
         } else if reply.request == NO_REPLY {
-            self.told(context, &reply.result);
+            self.take_fencing_notice(context, &reply.result);
         } else if reply.request & BACKGROUND_REQUEST != 0 {
             self.background_reply(context, reply.request, reply.result);
         } else if self.probe.is_reply(reply.request) {

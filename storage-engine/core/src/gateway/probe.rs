@@ -128,7 +128,7 @@ impl Gateway {
                 > timing.request_timeout + context.link_delay(sent.disk)
         }) {
             self.probe.silent = Some(sent.to);
-            self.give_up_on(sent.to);
+            self.stop_routing_to(sent.to);
         }
         if self.probe.sent.is_some() || now < self.probe.next || self.is_led_here() {
             return;
@@ -169,7 +169,7 @@ impl Gateway {
     pub(super) fn note_unreached(&mut self, context: &mut DiskContext, follower: ReplicaId, leader: ReplicaId) {
         let since: Timestamp = *self.probe.unreached_since.get_or_insert(context.now);
         if self.probe.is_silent(leader) || context.now.since(since) >= UNREACHED_AFTER {
-            self.tell_member(context, follower, GatewayOp::TransferLeader { to: follower });
+            self.notify_member(context, follower, GatewayOp::TransferLeader { to: follower });
         }
     }
 }

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_operation_can_give_up() {
+    fn a_waiting_operation_can_be_cancelled() {
         let mut locks = RangeLocks::default();
         assert!(locks.lock(1, range(0, 4)));
         assert!(!locks.lock(2, range(0, 8)));

@@ -20,21 +20,21 @@ const RESUMED_PER_SUCCESS: usize = 2;
 
 impl Part {
     fn is_deferred_write(&self) -> bool {
-        self.put_off.is_some() && self.is_write()
+        self.backoff.is_some() && self.is_write()
     }
 
     pub(super) fn is_due(&self, context: &DiskContext) -> bool {
-        self.put_off.is_none_or(|(_, until)| until <= context.now)
+        self.backoff.is_none_or(|(_, until)| until <= context.now)
     }
 }
 
 impl Gateway {
     /// Schedules the retry of a part that the leader cannot take yet. Other parts continue meanwhile.
-    pub(super) fn put_off(&mut self, context: &DiskContext, part: u64) {
+    pub(super) fn backoff(&mut self, context: &DiskContext, part: u64) {
         if let Some(state) = self.parts.get_mut(part) {
-            let since = state.put_off.map_or(context.now, |(since, _)| since);
+            let since = state.backoff.map_or(context.now, |(since, _)| since);
             let pause: Duration = (context.now.since(since) / RETRY_PART).clamp(RETRY_PAUSE, RETRY_PAUSE_MAX);
-            state.put_off = Some((since, context.now.after(pause)));
+            state.backoff = Some((since, context.now.after(pause)));
         }
     }
 
@@ -62,7 +62,7 @@ impl Gateway {
             .iter_mut()
             .filter(|(_, part)| part.sent.is_none() && part.is_deferred_write());
         for (_, part) in pausing.take(count) {
-            part.put_off = part.put_off.map(|(since, _)| (since, context.now));
+            part.backoff = part.backoff.map(|(since, _)| (since, context.now));
         }
     }
 }

@@ -27,7 +27,7 @@ const GUESS_PAUSE: Duration = Duration::from_millis(50);
 const PREFER_PAUSE: Duration = Duration::from_secs(3);
 
 /// The shortest interval between two log messages about a failover.
-const TELL_PAUSE: Duration = Duration::from_secs(10);
+const LOG_PAUSE: Duration = Duration::from_secs(10);
 
 /// The gateway's knowledge of which member leads.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ pub(super) struct Route {
     zone_requests: u32,
     kept_alive_at: Timestamp,
     /// When a failover was last logged.
-    told_at: Option<Timestamp>,
+    logged_at: Option<Timestamp>,
 }
 
 impl Gateway {
@@ -90,7 +90,7 @@ impl Gateway {
             let Some(to) = self.target(context) else { break };
             let Some(state) = self.parts.get(part) else { continue };
             let payload: Payload = Payload::of(&state.piece);
-            if !self.has_window(context, to.disk, payload, state.put_off.is_some()) {
+            if !self.has_window(context, to.disk, payload, state.backoff.is_some()) {
                 continue;
             }
             let op = operation_for(&state.piece, epoch.unwrap_or_default());
@@ -195,7 +195,7 @@ impl Gateway {
     }
 
     /// Stops routing to a member that has not answered in time.
-    pub(super) fn give_up_on(&mut self, member: ReplicaId) {
+    pub(super) fn stop_routing_to(&mut self, member: ReplicaId) {
         self.route.leader.take_if(|leader| *leader == member);
         self.move_on_from(member);
     }
@@ -293,10 +293,10 @@ impl Gateway {
         // Without a quorum, failover repeats many times a second, so its log message is rate-limited.
         if self
             .route
-            .told_at
-            .is_none_or(|told| context.now.since(told) >= TELL_PAUSE)
+            .logged_at
+            .is_none_or(|take_fencing_notice| context.now.since(take_fencing_notice) >= LOG_PAUSE)
         {
-            self.route.told_at = Some(context.now);
+            self.route.logged_at = Some(context.now);
             tracing::info!(group = %self.spec.group, node = %context.config.node, unsent = self.unsent.len(), "failing over");
         }
     }
@@ -339,7 +339,7 @@ impl Gateway {
             if self.is_leader(sent.to) {
                 self.note_timeout(context);
             }
-            self.give_up_on(sent.to);
+            self.stop_routing_to(sent.to);
         }
         is_late
     }
@@ -360,7 +360,7 @@ impl Gateway {
         };
         let advanced_at: Timestamp = self.requests.advanced_at;
         let is_elsewhere: bool = !self.is_led_here();
-        self.give_up_direct_reads(context, if is_elsewhere { GUESS_TIMEOUT } else { part_timeout });
+        self.abandon_late_direct_reads(context, if is_elsewhere { GUESS_TIMEOUT } else { part_timeout });
         let is_late = |sent: &SentRequest| self.is_late(context, sent, leader, advanced_at, part_timeout);
         if self.parts.values().any(|part| part.sent.as_ref().is_some_and(is_late)) {
             let known = self.route.leader.filter(|leader| {
@@ -396,7 +396,7 @@ impl Gateway {
             return;
         }
         self.route.kept_alive_at = context.now;
-        self.tell(context, GatewayOp::KeepAlive { epoch });
+        self.notify(context, GatewayOp::KeepAlive { epoch });
     }
 
     /// Asks the leader to hand over to the local replica: reads then cross no network, and writes one hop less.
@@ -418,7 +418,7 @@ impl Gateway {
             return;
         }
         self.route.preferred_at = Some(context.now);
-        self.tell(context, GatewayOp::TransferLeader { to: local });
+        self.notify(context, GatewayOp::TransferLeader { to: local });
     }
 
     /// Without a local replica, asks for a leader in this zone: reads then cross no zone, and writes one less. The pauses grow, because
@@ -441,19 +441,19 @@ impl Gateway {
         {
             self.route.preferred_at = Some(context.now);
             self.route.zone_requests = self.route.zone_requests.saturating_add(1);
-            self.tell(context, GatewayOp::TransferLeader { to: replica });
+            self.notify(context, GatewayOp::TransferLeader { to: replica });
         }
     }
 
     /// Sends a request that needs no reply to the presumed leader.
-    fn tell(&mut self, context: &mut DiskContext, op: GatewayOp) {
+    fn notify(&mut self, context: &mut DiskContext, op: GatewayOp) {
         if let Some(member) = self.target(context) {
-            self.tell_member(context, member.replica, op);
+            self.notify_member(context, member.replica, op);
         }
     }
 
     /// Sends a request that needs no reply to the member `to`.
-    pub(super) fn tell_member(&self, context: &mut DiskContext, to: ReplicaId, op: GatewayOp) {
+    pub(super) fn notify_member(&self, context: &mut DiskContext, to: ReplicaId, op: GatewayOp) {
         let Some(&Member { disk, .. }) = self.voters.iter().find(|member| member.replica == to) else {
             return;
         };
@@ -473,7 +473,7 @@ impl Gateway {
 
     /// When the gateway next needs a timer, apart from the regular tick.
     pub(crate) fn next_deadline(&self, now: Timestamp) -> Option<Timestamp> {
-        let due = |part: u64| self.parts.get(part)?.put_off.map(|(_, until)| until);
+        let due = |part: u64| self.parts.get(part)?.backoff.map(|(_, until)| until);
         let sends = self
             .unsent
             .iter()

@@ -15,7 +15,7 @@ use cairn_api::client::ClientId;
 use cairn_api::holder::{Holder, HolderKind};
 
 use super::attachment::BUSY_GRACE;
-use super::limit::Held;
+use super::qos::Held;
 use super::{Client, Device, Gateway, reply_now};
 use crate::disk::DiskContext;
 use crate::event::{DeviceId, Report, Writer};
@@ -95,7 +95,7 @@ impl Gateway {
         }
         let holder: Holder = HolderKind::Shared(writer.term).into();
         if self.devices.values().any(|device| device.holder == holder) {
-            self.welcome(context, holder);
+            self.admit_named_client(context, holder);
         }
         for held in std::mem::take(&mut self.takeover.held) {
             self.start(context, None, held);
@@ -104,13 +104,13 @@ impl Gateway {
 
     /// Fails a client's queued writes. Unless it is fenced, they wait first, because the writer may be detaching.
     pub(crate) fn refuse_takeover(&mut self, context: &mut DiskContext, client: ClientId, error: &BlockError) {
-        let patience: Duration = match error {
+        let timeout: Duration = match error {
             BlockError::Fenced { .. } => Duration::ZERO,
             _ => context.config.timing.holder_timeout + BUSY_GRACE,
         };
         self.takeover.held.retain(|held| {
             let sharer: Option<ClientId> = self.devices.get(&held.device).and_then(|device| device.sharer);
-            let fails: bool = sharer == Some(client) && context.now.since(held.since) >= patience;
+            let fails: bool = sharer == Some(client) && context.now.since(held.since) >= timeout;
             if fails {
                 reply_now(context, Client::Device(held.device, held.tag), Err(error.clone()));
             }

@@ -378,7 +378,7 @@ impl Group {
                 if let Some(gateway) = self.attachment.attached(context, self.members.applied(), holder_before)
                     && self.is_leader()
                 {
-                    let fenced: GatewayResult = GatewayResult::Failed(self.attachment.fenced());
+                    let fenced = GatewayResult::Failed(self.attachment.fenced());
                     context.reply(self.spec.group, gateway, fenced);
                 }
                 outcome

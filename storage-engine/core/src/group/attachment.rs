@@ -136,7 +136,7 @@ impl Attachment {
     fn refuse(&self, context: &DiskContext, holder: Holder, mode: AttachMode, requester: Holder) -> Option<BlockError> {
         let is_own = self.holder == requester || (self.holder == holder && !holder.is_nobody());
         let [present, asking] = [self.holder, requester].map(Holder::client);
-        let (gives_way, is_outdated) = match (present, asking) {
+        let (is_newer_generation, is_outdated) = match (present, asking) {
             (Some(present), Some(asking)) => (present.precedes(asking), asking.precedes(present)),
             _ => (false, false),
         };
@@ -154,7 +154,7 @@ impl Attachment {
             AttachMode::Resume if self.holder.is_fence() => (!is_own).then_some(fenced),
             _ if self.holder.is_fence() => (!holder.is_fence()).then(busy),
             AttachMode::Force => None,
-            _ if is_own || gives_way => None,
+            _ if is_own || is_newer_generation => None,
             AttachMode::Resume => (!mutated!(context.seeded, ResumesAfterTheft)).then_some(fenced),
             AttachMode::Take if is_outdated => Some(fenced),
             AttachMode::Take if is_reserved || (!self.holder.is_nobody() && self.is_holder_alive(context)) => {

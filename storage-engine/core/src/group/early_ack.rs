@@ -67,10 +67,10 @@ impl EarlyAcks {
         let committed: u64 = raft.raft_log.committed;
         let last: Option<u64> = self.writes.back().map(|write| write.index);
         for index in last.unwrap_or(0).max(applied) + 1..=committed {
-            let has_room: bool = self.writes.len() < WRITES_MAX && self.bytes < BYTES_MAX;
+            let has_space: bool = self.writes.len() < WRITES_MAX && self.bytes < BYTES_MAX;
             let proposal = proposals.get(index);
             let own =
-                proposal.filter(|proposal| has_room && proposal.term == raft.term && raft.state == StateRole::Leader);
+                proposal.filter(|proposal| has_space && proposal.term == raft.term && raft.state == StateRole::Leader);
             let Some(ClientWrite { epoch, blocks }) = own.and_then(|proposal| proposal.write.clone()) else {
                 return;
             };

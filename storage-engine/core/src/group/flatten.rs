@@ -210,8 +210,8 @@ impl Group {
             return false;
         }
         let needed = plan.crcs.len() as u64;
-        let has_room = |room: Room| room.room_blocks >= needed;
-        if !self.all_have(context, has_room) {
+        let has_space = |room: Room| room.room_blocks >= needed;
+        if !self.all_have(context, has_space) {
             self.ask_bin(context, needed);
             return false;
         }

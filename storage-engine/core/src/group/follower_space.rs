@@ -27,7 +27,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(3);
 const SENT_MAX: usize = 4096;
 
 /// A replica that stays behind for this long is reported.
-pub(super) const TOLD_AFTER: Duration = Duration::from_secs(5);
+pub(super) const REPORTED_AFTER: Duration = Duration::from_secs(5);
 
 /// The free space that a follower reports after it has refused an entry or a state transfer for lack of capacity.
 pub(super) const NO_CAPACITY: Room = Room {
@@ -251,21 +251,21 @@ impl FollowerSpace {
     }
 
     /// A follower's free space, less its unconfirmed entries; `None` if it is unreachable, lagging, or yet to report.
-    pub(super) fn of(&self, replica: ReplicaId, now: Timestamp, away_after: Duration) -> Option<Room> {
-        let heard: &Heard = self.counting(replica, now, away_after)?;
+    pub(super) fn of(&self, replica: ReplicaId, now: Timestamp, offline_after: Duration) -> Option<Room> {
+        let heard: &Heard = self.counting(replica, now, offline_after)?;
         Some(self.left_after(heard.room, heard.matched))
     }
 
     /// A follower's free space as it has reported it; `None` if it is unreachable, lagging or catching up.
-    pub(super) fn reported(&self, replica: ReplicaId, now: Timestamp, away_after: Duration) -> Option<Room> {
-        let heard: &Heard = self.counting(replica, now, away_after)?;
+    pub(super) fn reported(&self, replica: ReplicaId, now: Timestamp, offline_after: Duration) -> Option<Room> {
+        let heard: &Heard = self.counting(replica, now, offline_after)?;
         (!heard.is_catching_up).then_some(heard.room)
     }
 
     #[inline]
-    fn counting(&self, replica: ReplicaId, now: Timestamp, away_after: Duration) -> Option<&Heard> {
+    fn counting(&self, replica: ReplicaId, now: Timestamp, offline_after: Duration) -> Option<&Heard> {
         let heard: &Heard = self.heard.get(&replica)?;
-        let is_away: bool = now.since(heard.at) > away_after;
+        let is_away: bool = now.since(heard.at) > offline_after;
         (!is_away && self.behind_since(replica, now).is_none()).then_some(heard)
     }
 
@@ -301,7 +301,7 @@ impl FollowerSpace {
         };
         let lag: Option<Duration> = self.heard(replica, room, (matched, committed), context.now, || is_within(50));
         let is_far: bool = lag
-            .is_some_and(|lag| lag >= TOLD_AFTER || lacked_bytes() > context.window_bytes_max() as u64)
+            .is_some_and(|lag| lag >= REPORTED_AFTER || lacked_bytes() > context.window_bytes_max() as u64)
             || (is_learner && !is_within(75));
         if is_far && let Some(heard) = self.heard.get_mut(&replica).filter(|heard| !heard.is_catching_up) {
             (heard.is_catching_up, heard.is_only_slow, self.may_catch_up) = (true, true, true);
@@ -312,7 +312,7 @@ impl FollowerSpace {
     pub(super) fn staying_behind(&self, raft: &Raft<GroupLog>, members: &Members, now: Timestamp) -> Vec<ReplicaId> {
         let is_late = |replica: &ReplicaId| {
             let since = self.behind_since(*replica, now);
-            since.is_some_and(|since| now.since(since) >= TOLD_AFTER)
+            since.is_some_and(|since| now.since(since) >= REPORTED_AFTER)
                 || self.catching_up(raft.raft_log.committed).any(|other| other == *replica)
         };
         members

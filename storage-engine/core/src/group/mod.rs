@@ -23,7 +23,7 @@ mod hibernation;
 mod history;
 mod leader_transfer;
 mod lease;
-mod lost;
+mod lost_blocks;
 mod members;
 mod message;
 mod moving;
@@ -124,7 +124,7 @@ pub(crate) struct Group {
     points: points::Points,
     reverting: Option<Box<revert::Reverting>>,
     demand: restore::Demand,
-    carrying: lost::Carrying,
+    donor: lost_blocks::Donor,
     external: external::External,
 }
 
@@ -273,7 +273,7 @@ impl Group {
             points: points::Points::default(),
             reverting: None,
             demand: restore::Demand::default(),
-            carrying: lost::Carrying::default(),
+            donor: lost_blocks::Donor::default(),
             external: external::External::default(),
             spec: found.spec,
         })
@@ -331,7 +331,7 @@ impl Group {
         self.tick_points(context);
         self.tick_uncommitted(context);
         // Do not tick raft-rs yet: a campaign would look for entries that are missing until the new state is durable.
-        if self.catch_up.is_installing() || self.salvaging.is_persisting() || self.carrying.is_fenced() {
+        if self.catch_up.is_installing() || self.salvaging.is_persisting() || self.donor.is_fenced() {
             return;
         }
         if context.directives.is_draining() && !self.is_leader() {

@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn small_writes_do_not_hide_earlier_large_ones() {
         let bytes = |index: u64| if index <= 100 { 1 << 20 } else { 4096 };
-        let mut sums: PayloadSums = PayloadSums::default();
+        let mut sums = PayloadSums::default();
         (1..=5000).for_each(|index| sums.push(index, bytes(index)));
         sums.drop_up_to(10);
         sums.drop_after(4000);

@@ -67,12 +67,12 @@ impl Pressure {
         leader: ReplicaId,
         credit: Room,
     ) -> Self {
-        let away_after: Duration = context.config.timing.election_timeout();
+        let offline_after: Duration = context.config.timing.election_timeout();
         let pressure = |member: &Member| {
             if member.replica == leader {
                 return Some(Self::of(credit, context.is_about_to_fill()));
             }
-            let share: Room = space.reported(member.replica, context.now, away_after)?;
+            let share: Room = space.reported(member.replica, context.now, offline_after)?;
             let beat: Option<Beat> = context.timely_beat(member.disk);
             Some(Self::of(share, beat.is_some_and(|beat| beat.is_about_to_fill)))
         };

@@ -11,7 +11,7 @@ use raft::StateRole;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 
 use super::Group;
-use super::lost::note_placeholders;
+use super::lost_blocks::note_placeholders;
 use super::message::{self, header_of};
 use super::storage::{Location, LogEntry};
 use crate::disk::DiskContext;
@@ -248,7 +248,7 @@ impl Group {
     /// Writes the term and vote of a replica that has just discarded its state. raft-rs takes them for durable, but
     /// their write may still have been pending, so all messages wait for this record.
     pub(crate) fn persist_renewal(&mut self, context: &mut DiskContext) {
-        let persist: Persist = Persist {
+        let persist = Persist {
             ticket: self.push_hard_state(context),
             number: 0,
             term: self.term(),

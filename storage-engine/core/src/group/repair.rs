@@ -50,7 +50,7 @@ impl Group {
     /// Serves a peer's request for blocks to repair. Only members are answered, except by a fenced replica, which does
     /// not know the new members.
     pub(crate) fn answer_repair(&self, context: &mut DiskContext, from: DiskId, request: RepairRequest) {
-        if self.members.replica_on(from).is_none() && !self.carrying.is_fenced() {
+        if self.members.replica_on(from).is_none() && !self.donor.is_fenced() {
             tracing::debug!(group = %self.spec.group, %from, "a stranger asks for blocks");
             return;
         }
@@ -119,7 +119,7 @@ impl Group {
 
     /// Stops the replica until its core ends, or until it is chosen as the survivor of a salvage.
     pub(crate) fn fence(&mut self) {
-        if self.carrying.fence() {
+        if self.donor.fence() {
             tracing::info!(group = %self.spec.group, replica = %self.replica, "fenced: this replica only supplies blocks");
             self.step_down();
         }

@@ -271,7 +271,7 @@ impl Group {
         }
         let blocks = u64::from(header.payload_blocks());
         if let EntryHeader::Write { lba, block_crcs, .. } = header {
-            match self.refuse_for_room(context, *lba, blocks) {
+            match self.refuse_for_space(context, *lba, blocks) {
                 Ok(None) => {}
                 Ok(Some(refusal)) => return context.reply(self.spec.group, origin, refusal),
                 Err(missing) => {
@@ -345,7 +345,7 @@ impl Group {
                 let (members, space) = (&self.members, &self.follower_space);
                 let is_awaited: bool = self.demand.awaits(pieces);
                 if self.witnessing.spares_witness(context, members, space, is_awaited) {
-                    let reason: String = format!(
+                    let reason = format!(
                         "a replica of group {group} is missing, and the witness keeps its space for clients: start that replica's node"
                     );
                     return context.refuse(id, reason);

@@ -96,7 +96,7 @@ impl Demand {
         {
             for chunk in shown.lba.0 / CHUNK_BLOCKS..(shown.lba.0 + shown.blocks).div_ceil(CHUNK_BLOCKS) {
                 if self.lost.get(&chunk).is_some_and(|until| now < *until) {
-                    let reason: String = format!(
+                    let reason = format!(
                         "the backup that is being restored is damaged at block {}",
                         chunk * CHUNK_BLOCKS
                     );
@@ -190,7 +190,7 @@ impl<'a> Supply<'a> {
     /// The entries that write the pieces under this epoch.
     pub(super) fn entries(&self, epoch: Epoch) -> impl Iterator<Item = (EntryHeader, Bytes)> {
         self.pieces.iter().map(move |Supplied { blocks, data }| {
-            let lba: Lba = Lba(blocks.start);
+            let lba = Lba(blocks.start);
             let header: EntryHeader = match data.is_empty() {
                 true => EntryHeader::Zero {
                     epoch,

@@ -91,8 +91,8 @@ impl Reverting {
     pub(super) fn next_entry(&mut self, applied: u64) -> Option<&(EntryHeader, Bytes)> {
         self.proposed.retain(|(index, _)| *index > applied);
         let unapplied: u64 = self.proposed.iter().map(|(_, blocks)| blocks).sum();
-        let has_room: bool = self.proposed.len() < ENTRIES_MAX && unapplied < BLOCKS_MAX;
-        self.ready.front().filter(|_| has_room)
+        let has_space: bool = self.proposed.len() < ENTRIES_MAX && unapplied < BLOCKS_MAX;
+        self.ready.front().filter(|_| has_space)
     }
 
     /// Records that the entry from [`Self::next_entry`] was proposed at `index`.

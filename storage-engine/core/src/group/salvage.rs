@@ -124,8 +124,8 @@ impl Salvaging {
         if mutated!(context.seeded, SalvageHearsStrangers) {
             salvage.replica_last = ReplicaId(raft.id);
         }
-        let change: MemberChange = MemberChange::Salvage(salvage);
-        let mut message: Message = Message::default();
+        let change = MemberChange::Salvage(salvage);
+        let mut message = Message::default();
         message.set_msg_type(MessageType::MsgAppend);
         (message.from, message.to, message.term) = (NOBODY.get(), raft.id, term);
         (message.index, message.log_term, message.commit) = (last, last_term, log.committed);

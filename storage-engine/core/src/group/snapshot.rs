@@ -196,7 +196,7 @@ impl Group {
 
     /// Serves a request about recovery points or a revert.
     pub(crate) fn history(&mut self, context: &mut DiskContext, id: CommandId, step: HistoryStep) {
-        let origin: Origin = Origin::Command(id);
+        let origin = Origin::Command(id);
         if !self.may_propose(context, origin) {
             return;
         }
@@ -339,7 +339,7 @@ impl Group {
         {
             let refusal: Option<GatewayResult> = match header {
                 EntryHeader::Write { lba, .. } => {
-                    self.refuse_for_room(context, *lba, header.payload_blocks().into())?
+                    self.refuse_for_space(context, *lba, header.payload_blocks().into())?
                 }
                 _ => self.refuse_zeros(context, header),
             };

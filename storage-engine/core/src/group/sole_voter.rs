@@ -46,7 +46,7 @@ pub(super) fn tick(node: &mut RawNode<GroupLog>, applied: u64) {
 
 /// The response with which a candidate grants its own vote.
 pub(super) fn own_vote(node: &RawNode<GroupLog>) -> Message {
-    let mut vote: Message = Message::default();
+    let mut vote = Message::default();
     vote.set_msg_type(MessageType::MsgRequestVoteResponse);
     (vote.from, vote.to, vote.term) = (node.raft.id, node.raft.id, node.raft.term);
     vote

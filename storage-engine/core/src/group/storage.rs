@@ -660,7 +660,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_begins_the_log_anew() {
+    fn a_state_restarts_the_log() {
         let mut log = log_of(&[5, 5, 6, 6]);
         log.restore(entry_id(BASE + 9, 8));
         assert_eq!((log.first_index(), log.last_index()), (Ok(BASE + 10), Ok(BASE + 9)));

@@ -281,7 +281,7 @@ impl Recovered {
             };
             log.append(entry.index.get(), kept);
         }
-        let base: BaseState = BaseState {
+        let base = BaseState {
             base: table.base,
             filled_blocks: table.filled_blocks,
         };

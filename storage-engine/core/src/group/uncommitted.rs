@@ -36,7 +36,7 @@ use cairn_format::entry::BlockCrcs;
 use cairn_format::peer::RepairSource;
 use raft::RaftLog;
 
-use super::lost::note_placeholders;
+use super::lost_blocks::note_placeholders;
 use super::storage::payload_blocks;
 use super::{GroupLog, Location};
 use crate::disk::repair::RepairOutcome;
@@ -132,7 +132,7 @@ impl Uncommitted {
         for index in rewriting.next..=rewriting.last {
             let blocks = store.get(index).map(|entry| payload_blocks(&entry.header));
             let (Some(entry), Some(Ok(blocks))) = (store.get(index), blocks) else {
-                return self.give_up(context);
+                return self.abandon(context);
             };
             all += u64::from(blocks);
             if all > BATCH_BLOCKS_MAX && !rewriting.batch.is_empty() {
@@ -172,7 +172,7 @@ impl Uncommitted {
     ) -> Option<Loss> {
         let entry: &CopiedEntry = self.copied_entry(serial, index)?;
         let Ok(crcs) = BlockCrcs::of_header(&entry.header) else {
-            self.give_up(context);
+            self.abandon(context);
             return None;
         };
         match result {
@@ -220,7 +220,7 @@ impl Uncommitted {
                 note_placeholders(context, group, LogIndex(index), &header, &payload);
                 self.complete_copy(context, group, log, serial, index, payload);
             }
-            RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.give_up(context),
+            RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.abandon(context),
         }
     }
 
@@ -257,7 +257,7 @@ impl Uncommitted {
         let blocks = |entry: &CopiedEntry| entry.payload.len() as u64 / BLOCK_BYTES + 1;
         let fits = rewriting.batch.iter().map(blocks).sum::<u64>() <= context.log.free_blocks_in_reserve();
         if !(is_as_it_was && is_uncommitted && fits) {
-            return self.give_up(context);
+            return self.abandon(context);
         }
         for entry in std::mem::take(&mut rewriting.batch) {
             let ticket = context.log.push(Record::Entry {
@@ -273,7 +273,7 @@ impl Uncommitted {
     }
 
     /// Abandons the attempt until an election timeout has passed. The entries keep their original locations.
-    fn give_up(&mut self, context: &DiskContext) {
+    fn abandon(&mut self, context: &DiskContext) {
         self.rewriting = None;
         self.next = context.now.after(context.config.timing.election_timeout());
     }
@@ -310,7 +310,7 @@ impl Uncommitted {
         let store = &mut log.store;
         let is_there = store.term_at(over.last) == Some(over.last_term);
         if !is_there || over.first + over.places.len() as u64 <= over.last {
-            return self.give_up(context);
+            return self.abandon(context);
         }
         // Entries that were applied meanwhile keep their old locations, to which the block map points.
         let copies = (over.first..).zip(over.places);

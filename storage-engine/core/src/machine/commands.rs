@@ -417,7 +417,7 @@ impl Running {
             self.durable_commands.entry((number, ticket)).or_default().push(id);
             return;
         }
-        let Some(group) = self.give_up(number) else {
+        let Some(group) = self.discard_replica(number) else {
             return self.end_repeated(id, number);
         };
         self.dropped.insert(number, group.replica);
@@ -433,7 +433,7 @@ impl Running {
         let taken: Option<Group> = if keeps_map {
             self.stop(number)
         } else {
-            self.give_up(number)
+            self.discard_replica(number)
         };
         let Some(group) = taken else { return };
         tracing::warn!(group = %number, index = %floor.index, "no room for the leader's state beside what is here: giving that up for it");
@@ -463,7 +463,7 @@ impl Running {
     }
 
     /// Removes a replica from the running core, cancels its pending work, and releases its blocks.
-    pub(super) fn give_up(&mut self, number: GroupId) -> Option<Group> {
+    pub(super) fn discard_replica(&mut self, number: GroupId) -> Option<Group> {
         let mut group: Group = self.stop(number)?;
         self.context.io.retain_reads(|purpose| purpose.group() != Some(number));
         self.collector.forget(&mut self.context, number);

@@ -84,7 +84,7 @@ impl Running {
                     let ReadRange { offset, length } = page.range();
                     context.read(offset, length, ReadPurpose::Page(page));
                 }
-                Arrival::Lost(what, _) => self.lose(number, &what),
+                Arrival::Lost(what, _) => self.stop_lost_replica(number, &what),
             },
             ReadPurpose::BlockRead { read, places, .. } => {
                 for (piece, loss) in group.block_read(context, read, places, &result) {

@@ -82,12 +82,12 @@ impl BackgroundRate {
 
     /// Adjusts the rate at the end of a measurement window.
     pub(super) fn end_window(&mut self, now: Timestamp, window: Duration) {
-        let (mut is_felt, mut is_in_debt): (bool, bool) = (false, false);
+        let (mut is_too_slow, mut is_in_debt): (bool, bool) = (false, false);
         for account in &mut self.accounts {
             let balance: i64 = account.all.max(REQUESTS_MIN) - account.slow * SLOW_COST;
             (account.all, account.slow) = (0, 0);
             account.credit = (account.credit + balance).clamp(CREDIT_MIN, CREDIT_MAX);
-            is_felt |= balance < 0 && account.credit < 0;
+            is_too_slow |= balance < 0 && account.credit < 0;
             is_in_debt |= account.credit < 0;
         }
         // Raise the rate only if at least half of it was used.
@@ -96,7 +96,7 @@ impl BackgroundRate {
         if now.since(self.ready) >= FORGOTTEN_AFTER {
             self.accounts.iter_mut().for_each(|account| account.credit = 0);
             (self.bytes_per_s, self.was_halved) = (RATE_STEP, false);
-        } else if is_felt {
+        } else if is_too_slow {
             (self.bytes_per_s, self.was_halved) = ((self.bytes_per_s / 2).max(RATE_MIN), true);
             if was_used {
                 self.ready = self.ready.max(now.after(PAUSE));
@@ -131,7 +131,7 @@ mod tests {
     /// Runs 400 windows of 250 requests, each slow with a chance per thousand that depends on the rate in MiB/s. The reader takes
     /// at most 512 MiB/s. Gives the mean rate, and the slow requests per thousand.
     fn run(slow_per_thousand: impl Fn(u64) -> u64) -> (u64, u64) {
-        let mut rate: BackgroundRate = BackgroundRate::default();
+        let mut rate = BackgroundRate::default();
         rate.set_baseline(0, Duration::from_millis(1));
         let (mut now, mut random, mut mib_sum, mut slow): (Timestamp, u64, u64, u64) = (Timestamp::default(), 1, 0, 0);
         for _ in 0..400 {

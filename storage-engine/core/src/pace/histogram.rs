@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn the_percentile_is_close_passes_over_outliers_and_forgets() {
-        let mut histogram: Histogram = Histogram::default();
+        let mut histogram = Histogram::default();
         assert_eq!(histogram.p99(), None);
         for took in [3_000_000, 70_000, 1023, 1024, 33].map(Duration::from_micros) {
             (0..8 * SAMPLES_MAX).for_each(|_| histogram.add(took));

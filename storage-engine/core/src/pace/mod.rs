@@ -37,16 +37,16 @@ pub(crate) struct Pace {
 
 impl Pace {
     /// Whether the rate limit allows more rebuild traffic now.
-    fn may_go_on(&self, now: Timestamp) -> bool {
+    fn is_ready(&self, now: Timestamp) -> bool {
         now >= self.ready
     }
 
     /// Whether the rate limit lets a group request more now. If not, [`Self::take_due`] returns the group when it may.
     pub(crate) fn admits(&mut self, group: GroupId, now: Timestamp) -> bool {
-        if !self.may_go_on(now) {
+        if !self.is_ready(now) {
             self.waiting.insert(group);
         }
-        self.may_go_on(now)
+        self.is_ready(now)
     }
 
     /// Whether the rate limit lets a leader send an append to a learner now.
@@ -109,7 +109,7 @@ impl Pace {
 
     /// Takes the groups whose wait for the rate limit is over.
     pub(crate) fn take_due(&mut self, now: Timestamp) -> BTreeSet<GroupId> {
-        if self.may_go_on(now) {
+        if self.is_ready(now) {
             self.turns.clone_from(&self.waiting);
             std::mem::take(&mut self.waiting)
         } else {
@@ -135,9 +135,9 @@ mod tests {
     fn what_comes_is_paid_for_with_time() {
         let mut pace = Pace::default();
         pace.came(at(1000), 1 << 20, 1 << 20, Duration::ZERO);
-        assert!(!pace.may_go_on(at(1999)) && pace.may_go_on(at(2000)));
+        assert!(!pace.is_ready(at(1999)) && pace.is_ready(at(2000)));
         pace.came(at(2040), 1 << 20, 1 << 20, Duration::ZERO);
-        assert!(!pace.may_go_on(at(2999)) && pace.may_go_on(at(3000)));
+        assert!(!pace.is_ready(at(2999)) && pace.is_ready(at(3000)));
     }
 
     #[test]
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn each_leader_that_has_waited_sends_one_append() {
-        let mut pace: Pace = Pace::default();
+        let mut pace = Pace::default();
         pace.appended(GroupId(2), at(1000), 1 << 20, 1 << 20);
         assert!(
             [2, 3]
@@ -175,7 +175,7 @@ mod tests {
     fn without_a_rate_nobody_waits() {
         let mut pace = Pace::default();
         pace.came(at(1000), 1 << 30, 0, Duration::ZERO);
-        assert!(pace.may_go_on(at(1000)));
+        assert!(pace.is_ready(at(1000)));
     }
 
     #[test]

@@ -120,12 +120,12 @@ impl Throttle {
             return;
         }
         self.window_end = now.after(WINDOW);
-        let is_felt: bool = self.latencies.iter().any(|kind| kind.slow * 100 > kind.all);
+        let is_too_slow: bool = self.latencies.iter().any(|kind| kind.slow * 100 > kind.all);
         // Raise the rate only if at least half of it was used.
         let is_tried: bool = self.time_for(self.window_bytes) >= WINDOW / 2;
         if now.since(self.moved_at) >= FORGOTTEN_AFTER {
             self.rate_gained = 0;
-        } else if is_felt {
+        } else if is_too_slow {
             self.rate_gained = (self.rate() / 2).saturating_sub(RATE_MIN);
         } else if is_tried {
             self.rate_gained += RATE_STEP;
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn the_rate_stays_around_what_clients_begin_to_feel() {
-        let mut throttle: Throttle = Throttle::default();
+        let mut throttle = Throttle::default();
         let takes_us = |rate: u64| -> u64 { if rate > 60 { 900 } else { 300 } };
         run(&mut throttle, 0..5, takes_us);
         for second in 5..60 {
@@ -219,8 +219,8 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_become_slower_by_themselves_do_not_hold_a_rebuild_back_for_long() {
-        let mut throttle: Throttle = Throttle::default();
+    fn clients_that_become_slower_for_other_reasons_do_not_hold_a_rebuild_back_for_long() {
+        let mut throttle = Throttle::default();
         assert!(run(&mut throttle, 0..8, |_| 100) > 100);
         assert!(run(&mut throttle, 8..9, |_| 900) < 32);
         assert!(run(&mut throttle, 9..18, |_| 900) > 100);
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn small_background_reads_leave_calm_moments_in_which_the_baseline_follows_clients() {
-        let mut throttle: Throttle = Throttle::default();
+        let mut throttle = Throttle::default();
         let mut last_second_bytes: u64 = 0;
         for step in 0..200_000 {
             let since: Timestamp = Timestamp::from_nanos(step * 100_000);

@@ -90,7 +90,7 @@ impl Admission {
 
     /// On a follower, reserves the space that the leader's message demands for its waiting write.
     pub(in crate::group) fn hear_demand(&mut self, context: &mut DiskContext, wire: &RaftMessage) {
-        let demand: Demand = Demand {
+        let demand = Demand {
             blocks: u32::try_from(wire.free_blocks).unwrap_or(u32::MAX),
             rank: wire.room_blocks & !DISPENSABLE,
         };

@@ -50,7 +50,7 @@ use cairn_format::peer::{GatewayResult, PeerEntry, RaftMessage};
 use self::demand::Waiting;
 use self::zeros::{Unapplied, index_growth};
 use super::Group;
-use super::follower_space::{NO_CAPACITY, TOLD_AFTER};
+use super::follower_space::{NO_CAPACITY, REPORTED_AFTER};
 use crate::disk::space::ledger::INDEX_CHARGE;
 use crate::disk::{DiskContext, Room};
 use crate::event::{BIN_WAIT, Waiter};
@@ -61,7 +61,7 @@ use crate::time::Timestamp;
 /// Writes that wait for garbage collection fail after this long without any of them being admitted.
 const COLLECTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many blocks at the start of a trimmed or zeroed range are checked for data that it would free.
-const ZEROS_LOOKED_AT: u64 = 4096;
+const ZEROS_SCANNED_MAX: u64 = 4096;
 /// What a replica remembers of the requests and entries that it has admitted or refused.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
@@ -98,7 +98,7 @@ impl Admission {
             of,
             blocks,
             since,
-            is_told: false,
+            is_reported: false,
         });
         (lack.of, lack.blocks) = (of, blocks);
     }
@@ -122,10 +122,10 @@ impl Admission {
     pub(super) fn tick_lack(&mut self, context: &mut DiskContext, group: GroupId) {
         let disk = context.config.disk;
         if let Some(lack) = &mut self.lack
-            && !lack.is_told
-            && context.now.since(lack.since) >= TOLD_AFTER
+            && !lack.is_reported
+            && context.now.since(lack.since) >= REPORTED_AFTER
         {
-            lack.is_told = true;
+            lack.is_reported = true;
             context.tallies.set_starved(group, true);
             let missing = ByteSize(lack.blocks * BLOCK_BYTES);
             tracing::warn!(
@@ -140,7 +140,7 @@ impl Admission {
     pub(super) fn lacking_blocks(&self) -> u64 {
         self.lack
             .as_ref()
-            .map_or(0, |lack| if lack.is_told { lack.blocks } else { 0 })
+            .map_or(0, |lack| if lack.is_reported { lack.blocks } else { 0 })
     }
 }
 
@@ -192,40 +192,40 @@ struct Lack {
     of: Shortage,
     blocks: u64,
     since: Timestamp,
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl Group {
     /// Whether `has_space` is true for the disks of all voters that count for admission, including a witness in use.
-    pub(super) fn all_have(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
-        self.all_data_have(context, &has_room)
+    pub(super) fn all_have(&self, context: &DiskContext, has_space: impl Fn(Room) -> bool) -> bool {
+        self.all_data_have(context, &has_space)
             && self
                 .witnessing
-                .needed_witness_room(context, &self.members, &self.follower_space)
-                .is_none_or(has_room)
+                .needed_witness_space(context, &self.members, &self.follower_space)
+                .is_none_or(has_space)
     }
 
     /// Whether `has_space` is true for the disks of all data voters that are online and keep up.
-    fn all_data_have(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
-        let away_after = context.config.timing.election_timeout();
+    fn all_data_have(&self, context: &DiskContext, has_space: impl Fn(Room) -> bool) -> bool {
+        let offline_after = context.config.timing.election_timeout();
         self.members.applied().data_voters().all(|member| {
             if member.replica == self.replica {
-                has_room(self.space_credit(context))
+                has_space(self.space_credit(context))
             } else {
-                let room = self.follower_space.of(member.replica, context.now, away_after);
-                room.is_none_or(&has_room)
+                let room = self.follower_space.of(member.replica, context.now, offline_after);
+                room.is_none_or(&has_space)
             }
         })
     }
 
     /// Whether `has_space` is true for this replica's disk, and for enough other voters to form a quorum.
-    fn quorum_has(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
-        let away_after: Duration = context.config.timing.election_timeout();
+    fn quorum_has(&self, context: &DiskContext, has_space: impl Fn(Room) -> bool) -> bool {
+        let offline_after: Duration = context.config.timing.election_timeout();
         let rooms = self
             .other_voters()
-            .filter_map(|voter| self.follower_space.of(voter, context.now, away_after));
-        has_room(self.space_credit(context))
-            && rooms.filter(|room| has_room(*room)).count() >= self.members.applied().voters.len() / 2
+            .filter_map(|voter| self.follower_space.of(voter, context.now, offline_after));
+        has_space(self.space_credit(context))
+            && rooms.filter(|room| has_space(*room)).count() >= self.members.applied().voters.len() / 2
     }
 
     /// The share of this disk's free space that the group's leader may use. The meta group may use all of it.
@@ -249,7 +249,7 @@ impl Group {
 
     /// The reply to a write for which there is no space now; `None` if it is admitted. The error lists the evicted map
     /// leaves that must be loaded to decide.
-    pub(super) fn refuse_for_room(
+    pub(super) fn refuse_for_space(
         &mut self,
         context: &mut DiskContext,
         lba: Lba,
@@ -310,17 +310,17 @@ impl Group {
         if context.bin_waiters.is_bin_empty() {
             return None;
         }
-        let (now, away_after): (Timestamp, Duration) = (context.now, context.config.timing.election_timeout());
+        let (now, offline_after): (Timestamp, Duration) = (context.now, context.config.timing.election_timeout());
         let mut grown: Option<Timestamp> = None;
         for member in &self.members.applied().voters {
             let room: Option<Room> = if member.replica == self.replica {
                 Some(self.space_credit(context))
             } else if member.is_witness() {
                 self.witnessing
-                    .needed_witness_room(context, &self.members, &self.follower_space)
+                    .needed_witness_space(context, &self.members, &self.follower_space)
             } else {
-                let reported: Option<Room> = self.follower_space.reported(member.replica, now, away_after);
-                reported.or_else(|| self.follower_space.of(member.replica, now, away_after))
+                let reported: Option<Room> = self.follower_space.reported(member.replica, now, offline_after);
+                reported.or_else(|| self.follower_space.of(member.replica, now, offline_after))
             };
             if room.is_some_and(|room| room.room_blocks < blocks) {
                 grown = grown.max(
@@ -409,7 +409,7 @@ impl Group {
     fn freed_by(&self, context: &mut DiskContext, header: &EntryHeader) -> Option<u64> {
         let (lba, blocks): (Lba, u64) = match header {
             EntryHeader::Write { lba, block_crcs, .. } => (*lba, block_crcs.len() as u64),
-            EntryHeader::Zero { lba, blocks, .. } => (*lba, ZEROS_LOOKED_AT.min(*blocks)),
+            EntryHeader::Zero { lba, blocks, .. } => (*lba, ZEROS_SCANNED_MAX.min(*blocks)),
             _ => return Some(0),
         };
         let looked: Result<u64, Missing> = self.map.look(|map| map.replaceable_blocks(lba, blocks));
@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_wait_once_and_anew_after_a_pause() {
+    fn writes_wait_once_and_again_after_a_pause() {
         let (mut refused, wait) = (None, Duration::from_secs(3));
         let ask = |refused: &mut Option<Refused>, millis: u64| has_waited(refused, 8, 100, at(millis), wait);
         assert!(!ask(&mut refused, 0) && !ask(&mut refused, 2900));

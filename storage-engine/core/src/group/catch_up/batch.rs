@@ -11,7 +11,7 @@ use cairn_format::portion::{Portion, Row};
 use super::cut::{cut, record_blocks};
 use super::flow::reply_cost;
 use crate::disk::DiskContext;
-use crate::group::lost::note_received;
+use crate::group::lost_blocks::note_received;
 use crate::log::{Record, Ticket};
 use crate::map::{DiskBlock, LEAF_SLOTS, StagedRow};
 
@@ -115,7 +115,7 @@ impl Batches {
         (end, extent): (u64, Extent),
     ) -> Option<u64> {
         let bytes: u64 = portions.iter().map(|(_, data)| data.len() as u64).sum();
-        let mut batch: Batch = Batch {
+        let mut batch = Batch {
             end,
             extent,
             rows: BTreeMap::new(),

@@ -20,7 +20,7 @@ use crate::event::{GroupSpec, Member};
 use crate::map::BlockMap;
 
 /// A new learner catches up from the log only if neither its entries nor the volume's blocks exceed this.
-const LITTLE: u64 = 1024;
+const SMALL_LOG_MAX: u64 = 1024;
 /// The throttle charges at least this for each read, because disks limit IOPS as well as throughput.
 const READ_BYTES_MIN: u64 = 16 << 10;
 
@@ -91,6 +91,6 @@ impl<L: Fn(&DiskContext, ReplicaId) -> bool> Feed<'_, L> {
             && self.node.raft.state == StateRole::Leader
             && !self.spec.is_external()
             && context.config.limits.log_kept_max != 0
-            && (applied > LITTLE || map.blocks_in_all() > LITTLE)
+            && (applied > SMALL_LOG_MAX || map.blocks_in_all() > SMALL_LOG_MAX)
     }
 }

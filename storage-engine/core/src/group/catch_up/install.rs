@@ -88,7 +88,7 @@ impl Transfers<'_> {
 
 /// Converts the offer of a state transfer to a raft-rs `MsgSnapshot`.
 pub(super) fn snapshot_message(offer: &CatchUpOffer) -> Message {
-    let mut message: Message = Message::default();
+    let mut message = Message::default();
     message.set_msg_type(MessageType::MsgSnapshot);
     (message.from, message.to, message.term) = (offer.from.get(), offer.to.get(), offer.term.get());
     message.set_snapshot(snapshot_for(&offer.state, offer.to));

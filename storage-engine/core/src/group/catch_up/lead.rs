@@ -20,7 +20,7 @@ use raft::eraftpb::{ConfState, Message};
 use raft::{Progress, ProgressState, SnapshotStatus};
 
 use super::super::Group;
-use super::super::lost::copies_placeholders;
+use super::super::lost_blocks::copies_placeholders;
 use super::super::storage::conf_state;
 use super::converge::{Circumstances, Laggard};
 use super::serve::{ANSWERS_AT_ONCE, gone};
@@ -247,7 +247,7 @@ impl Group {
             progress.become_snapshot(state.index.get());
         }
         self.catch_up.leading.heard.insert(to, context.now);
-        let offer: CatchUpOffer = CatchUpOffer {
+        let offer = CatchUpOffer {
             group: self.spec.group,
             from: self.replica,
             to,
@@ -404,7 +404,7 @@ impl Group {
         result: &Result<Bytes, DiskFault>,
     ) {
         for (PiecePlace { piece: place, .. }, data) in rows.split(result) {
-            let row: StateRow = StateRow { serial, place };
+            let row = StateRow { serial, place };
             match self.catch_up.serving.verify(self.spec.group, row, data) {
                 Some(Ok(data)) => self.complete_row(context, row, data),
                 Some(Err(loss)) => self.find_lost(context, &loss, Consumer::CatchUp(row)),

@@ -340,7 +340,7 @@ impl Group {
             tracing::debug!(group = %self.spec.group, mark = %state.index, "a state of before this replica was a member");
             return;
         }
-        if self.needs_no(state.last()) {
+        if self.log_covers(state.last()) {
             // The log already leads to that state. raft-rs restores nothing, and tells the leader its position.
             return self.step_raft(snapshot_message(&offer));
         }
@@ -370,7 +370,7 @@ impl Group {
     /// its count of blocks.
     fn prepare_for_changes(&mut self, context: &mut DiskContext, offer: &mut CatchUpOffer) -> bool {
         let Some(mirrored) = offer.mirrored else { return true };
-        if self.applied.index() < mirrored.index.get() && self.needs_no(mirrored) {
+        if self.applied.index() < mirrored.index.get() && self.log_covers(mirrored) {
             self.node.raft.raft_log.commit_to(mirrored.index.get());
             self.drive(context);
         }
@@ -381,7 +381,7 @@ impl Group {
     }
 
     /// Whether this replica's log has or has passed the entry, so that a state transfer up to it is unnecessary.
-    fn needs_no(&self, EntryId { index, term }: EntryId) -> bool {
+    fn log_covers(&self, EntryId { index, term }: EntryId) -> bool {
         let log = &self.node.raft.raft_log;
         index.get() <= log.committed || log.match_term(index.get(), term.get())
     }
@@ -437,7 +437,7 @@ impl Group {
         if !self.is_staging() {
             return;
         }
-        if self.map.transfer_target().is_some_and(|target| self.needs_no(target)) {
+        if self.map.transfer_target().is_some_and(|target| self.log_covers(target)) {
             self.transfers().abandon_transfer(context);
         }
         self.transfers().tick(context);

@@ -53,7 +53,7 @@ impl AnswerPlan {
     /// Removes the rows of a leaf that a receiver at exactly the index `have` already has. It keeps the slots of its
     /// own snapshots in place, and a mask tells it which slots of the live volume to keep.
     fn leave_out_known(&mut self, number: u64, have: LogIndex, rows: &mut Vec<Planned>) {
-        let mut slots: SlotMask = SlotMask::default();
+        let mut slots = SlotMask::default();
         let is_known =
             |planned: &mut Planned| (LogIndex(1)..=have).contains(&planned.row.birth) && planned.owner <= have;
         for Planned { row, .. } in rows

@@ -238,7 +238,7 @@ impl Serving {
         let places: Vec<PiecePlace> = places.filter(|place| place.run.count > 0).collect();
         self.serial_last += 1;
         let (serial, bytes): (u64, u64) = (self.serial_last, plan.blocks * BLOCK_BYTES);
-        let answer: StateAnswer = StateAnswer {
+        let answer = StateAnswer {
             serial,
             at,
             plan,
@@ -300,7 +300,7 @@ impl Serving {
         };
         context.read_ended(Origin::Peer(stream.to, 0), answer.bytes());
         let AnswerPlan { rows, kept, next, .. }: AnswerPlan = answer.plan;
-        let outcome: CatchUpOutcome = CatchUpOutcome::Portions {
+        let outcome = CatchUpOutcome::Portions {
             next,
             portions: portions_of(rows),
         };

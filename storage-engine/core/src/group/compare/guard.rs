@@ -40,7 +40,7 @@ const SUCCESSOR_TIMEOUTS: u32 = 5;
 struct Cleared {
     equal: Vec<ReplicaId>,
     /// Followers that seemed comparable, but did not answer. They may be removed.
-    given_up: Vec<ReplicaId>,
+    unanswered: Vec<ReplicaId>,
     until: Timestamp,
 }
 
@@ -125,7 +125,7 @@ impl Guards {
     pub(super) fn allows(&self, now: Timestamp, change: &MemberChange) -> bool {
         self.cleared.as_ref().filter(|own| now < own.until).is_some_and(|own| {
             own.equal.contains(&change.replica())
-                || matches!(change, MemberChange::Remove(replica) if own.given_up.contains(replica))
+                || matches!(change, MemberChange::Remove(replica) if own.unanswered.contains(replica))
         })
     }
 
@@ -134,12 +134,16 @@ impl Guards {
         &mut self,
         context: &DiskContext,
         comparison: &Comparison,
-        given_up: Vec<ReplicaId>,
+        unanswered: Vec<ReplicaId>,
     ) -> Option<(CommandId, ChangeRequest)> {
         let equal = comparison.followers.iter().filter(|one| !one.differs());
         let equal: Vec<ReplicaId> = equal.map(|one| one.replica).chain([comparison.leader]).collect();
         let until: Timestamp = after_timeouts(context, CLEARED_TIMEOUTS);
-        self.cleared = Some(Cleared { equal, given_up, until });
+        self.cleared = Some(Cleared {
+            equal,
+            unanswered,
+            until,
+        });
         self.deferred.take().map(|own| (own.id, own.request))
     }
 }

@@ -415,7 +415,7 @@ impl Group {
             context.end_command(id, Ok(CommandReply::Compared(comparison.clone())));
         }
         if let Some(guards) = self.comparing.guards_mut().filter(|_| pass.is_for_change)
-            && let Some((id, request)) = guards.clear(context, &comparison, pass.given_up)
+            && let Some((id, request)) = guards.clear(context, &comparison, pass.unanswered)
         {
             self.carry_out(context, id, request);
         }

@@ -37,7 +37,7 @@ pub(super) struct Pass {
     pub(super) queued: Vec<CommandId>,
     pub(super) followers: Vec<ComparedReplica>,
     /// The followers that were dropped from the comparison because they did not answer.
-    pub(super) given_up: Vec<ReplicaId>,
+    pub(super) unanswered: Vec<ReplicaId>,
     next_leaf: u64,
     resumes: Timestamp,
     repeats: u32,
@@ -90,7 +90,7 @@ impl Pass {
             return None;
         }
         let silent = self.followers.extract_if(.., |one| !has_answered(one));
-        self.given_up.extend(silent.map(|one| one.replica));
+        self.unanswered.extend(silent.map(|one| one.replica));
         let next: Option<u64> = self.add_part(round, own);
         (self.next_leaf, self.repeats) = (next.unwrap_or(0), 0);
         let is_urgent: bool = self.is_urgent();
@@ -149,7 +149,7 @@ impl Leading {
             waiting: before.map(|own| [own.waiting, own.queued].concat()).unwrap_or_default(),
             queued: Vec::new(),
             followers,
-            given_up: Vec::new(),
+            unanswered: Vec::new(),
             next_leaf: 0,
             resumes: context.now,
             repeats: 0,

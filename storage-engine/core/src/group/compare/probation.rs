@@ -99,14 +99,14 @@ impl Round {
     fn ends_probation(&self, context: &DiskContext, has_unasked: bool) -> bool {
         let (waited, timing): (Duration, _) = (context.now.since(self.began), &context.config.timing);
         let (is_answered, is_awaiting): (bool, bool) = (self.received().next().is_some(), self.is_awaiting());
-        let patience: Duration = match (is_answered, is_awaiting) {
+        let timeout: Duration = match (is_answered, is_awaiting) {
             _ if self.own.is_none() => timing.election_timeout(),
             (false, true) => timing.election_timeout(),
             (true, true) => timing.tick * GRACE_TICKS,
             (false, false) if has_unasked => timing.tick * GRACE_TICKS,
             (_, false) => Duration::ZERO,
         };
-        waited >= patience
+        waited >= timeout
     }
 }
 

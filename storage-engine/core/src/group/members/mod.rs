@@ -218,7 +218,7 @@ impl Group {
     /// Whether to accept a message of `replica` from `disk`. It must be a member on its own disk, or a replica that may
     /// have joined in a part of the log that is not applied here.
     pub(super) fn hears(&mut self, replica: ReplicaId, disk: DiskId) -> bool {
-        if self.salvaging.is_persisting() || self.carrying.is_fenced() {
+        if self.salvaging.is_persisting() || self.donor.is_fenced() {
             return false;
         }
         if let Some(member) = self.member(replica) {
@@ -327,7 +327,7 @@ impl Group {
         if let Some(reason) = self.salvaging.refuse(context, id, &salvage, &survivor) {
             return context.refuse(id, reason);
         }
-        self.carrying.lift_fence();
+        self.donor.lift_fence();
         if generation == salvage.generation {
             return context.end_command(id, Ok(CommandReply::Done));
         }
@@ -335,11 +335,11 @@ impl Group {
             // Roll the state transfer back first, so that recovery never has to do that before it can apply the entry.
             self.transfers().abandon_transfer(context);
             if !self.salvaging.await_rollback(id) {
-                let reason: String = format!("replica {replica} is rolling an unfinished rebuild back: ask again");
+                let reason = format!("replica {replica} is rolling an unfinished rebuild back: ask again");
                 return context.refuse(id, reason);
             }
-            let change: MemberChange = MemberChange::Salvage(salvage);
-            let again: Postponed = Postponed::Command(id, Command::ChangeMembers { group, change });
+            let change = MemberChange::Salvage(salvage);
+            let again = Postponed::Command(id, Command::ChangeMembers { group, change });
             return context.postpone(again, group, Vec::new());
         }
         let message: Message = self.salvaging.begin(context, id, &self.node.raft, salvage);

@@ -20,7 +20,7 @@ use raft::ReadState;
 use self::follower_read::Completeness;
 use super::Group;
 use super::flatten::FillPlan;
-use super::lost::copies_placeholders;
+use super::lost_blocks::copies_placeholders;
 use super::revert::WriteBack;
 use crate::disk::base::{self, MapRead, Query, Shown, ShownContent};
 use crate::disk::joint_read::{JointRead, PiecePlace, join_reads, slice_of};

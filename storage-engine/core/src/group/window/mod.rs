@@ -32,7 +32,7 @@ use raft::{Inflights, ProgressState};
 
 use self::retained::Retained;
 use super::fetch::read_frame;
-use super::lost::{copies_placeholders, note_placeholders};
+use super::lost_blocks::{copies_placeholders, note_placeholders};
 use super::outbox::{Outbox, ReadBack, locate_payloads};
 use super::storage::payload_blocks;
 use super::{Group, GroupLog, MESSAGES_IN_FLIGHT_MAX};
@@ -446,7 +446,7 @@ impl Group {
         {
             return;
         }
-        let mut message: Message = Message::default();
+        let mut message = Message::default();
         message.set_msg_type(MessageType::MsgAppend);
         (message.from, message.to, message.term) = (self.replica.get(), to.get(), self.term());
         (message.index, message.log_term, message.commit) =
@@ -545,13 +545,13 @@ impl Group {
             .fetches
             .frame_read(context, self.spec.group, &mut self.node, fetch, frame, result)
         {
-            self.give_way(context);
+            self.hand_over_for_lost_headers(context);
         }
     }
 
     /// Transfers leadership, because entry headers that a follower lacks are unreadable here. Unlike payload, they
     /// cannot be fetched from a peer. If no replica takes over, raft-rs asks again after the next heartbeat.
-    fn give_way(&mut self, context: &mut DiskContext) {
+    fn hand_over_for_lost_headers(&mut self, context: &mut DiskContext) {
         if !self.is_leader() {
             return;
         }
@@ -586,7 +586,7 @@ impl Group {
         result: &Result<Bytes, DiskFault>,
     ) {
         for (place, data) in entries.split(result) {
-            let entry: HeldEntry = HeldEntry {
+            let entry = HeldEntry {
                 to,
                 serial,
                 entry: place.piece,

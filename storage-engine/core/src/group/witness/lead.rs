@@ -183,7 +183,7 @@ impl Witnessing {
 
     /// A leader's tick: tracks the witness's free space, and releases the next batch of entries without payload to it.
     pub(super) fn tick(&mut self, context: &DiskContext, members: &Members, space: &FollowerSpace) {
-        let room: Option<Room> = self.witness_room(context, members, space);
+        let room: Option<Room> = self.witness_space(context, members, space);
         let Some(mirroring) = &mut self.mirroring else {
             return;
         };
@@ -228,7 +228,12 @@ impl Witnessing {
     }
 
     /// The least free space of any voting witness, less the writes in flight that it would have to store.
-    pub(super) fn witness_room(&self, context: &DiskContext, members: &Members, space: &FollowerSpace) -> Option<Room> {
+    pub(super) fn witness_space(
+        &self,
+        context: &DiskContext,
+        members: &Members,
+        space: &FollowerSpace,
+    ) -> Option<Room> {
         let mirrored: u64 = self.mirroring.as_ref()?.mirrored.index.get();
         let since: Timestamp = context.now.before(context.config.timing.election_timeout());
         let witnesses = members.applied().voters.iter().filter(|voter| voter.is_witness());
@@ -239,14 +244,14 @@ impl Witnessing {
 
     /// The witness's free space, if it is being sent payload. Otherwise `None`, since its space limits nothing.
     #[inline]
-    pub(in crate::group) fn needed_witness_room(
+    pub(in crate::group) fn needed_witness_space(
         &self,
         context: &DiskContext,
         members: &Members,
         space: &FollowerSpace,
     ) -> Option<Room> {
         self.mirroring.as_ref().filter(|own| own.sends_payload)?;
-        self.witness_room(context, members, space)
+        self.witness_space(context, members, space)
     }
 
     /// Whether flattening and restores must wait. They may use a quarter of the witness's free space, or half for
@@ -261,7 +266,7 @@ impl Witnessing {
         let divisor: u64 = if is_awaited { 2 } else { 4 };
         let mirroring: Option<&Mirroring> = self.mirroring.as_deref();
         mirroring.filter(|own| own.sends_payload).is_some_and(|own| {
-            let room: Option<Room> = self.witness_room(context, members, space);
+            let room: Option<Room> = self.witness_space(context, members, space);
             room.is_some_and(|room| room.room_blocks < own.room_blocks_max - own.room_blocks_max / divisor)
         })
     }
@@ -274,7 +279,7 @@ impl Witnessing {
         members: &Members,
         space: &FollowerSpace,
     ) -> Option<LogIndex> {
-        self.needed_witness_room(context, members, space)
+        self.needed_witness_space(context, members, space)
             .filter(|room| room.room_blocks < CROWDED_BLOCKS)?;
         let mirroring: &Mirroring = self.mirroring.as_deref()?;
         Some(mirroring.mirrored.index.max(LogIndex(mirroring.inherited)))
@@ -289,7 +294,7 @@ impl Witnessing {
         space: &FollowerSpace,
         header: &EntryHeader,
     ) -> bool {
-        let Some(room) = self.needed_witness_room(context, members, space) else {
+        let Some(room) = self.needed_witness_space(context, members, space) else {
             return false;
         };
         let blocks: u64 = match header {

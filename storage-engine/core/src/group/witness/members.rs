@@ -94,7 +94,7 @@ impl Witnessing {
         asking: Option<ReplicaId>,
         is_live: impl Fn(ReplicaId) -> bool,
     ) -> Option<MemberChange> {
-        let leader: ReplicaId = ReplicaId(node.raft.id);
+        let leader = ReplicaId(node.raft.id);
         let goes_alone: bool = self.is_witness_full(context.now) && context.directives.may_go_alone(group);
         if !goes_alone && asking.is_none() {
             return None;

@@ -193,7 +193,7 @@ impl Group {
         let is_of_use = || {
             let is_full: bool = self
                 .witnessing
-                .witness_room(context, &self.members, &self.follower_space)
+                .witness_space(context, &self.members, &self.follower_space)
                 .is_some_and(|room| room.room_blocks < ENTRY_BLOCKS_MAX.into());
             let mut voters = self.members.applied().data_voters();
             !is_full || !voters.all(|voter| self.is_live(context, voter.replica))

@@ -24,8 +24,8 @@ use crate::time::Timestamp;
 
 /// Bounds on how long a data voter may stall before the witness gets payload. With a tick of 50 ms, the lower one
 /// delays a write by at most 80 ms.
-const PATIENCE_MIN: Duration = Duration::from_millis(30);
-const PATIENCE_MAX: Duration = Duration::from_millis(500);
+const STALL_TIMEOUT_MIN: Duration = Duration::from_millis(30);
+const STALL_TIMEOUT_MAX: Duration = Duration::from_millis(500);
 /// With fewer bytes in flight, a link is too idle to explain a pause in a voter's acknowledgements.
 const BUSY_BYTES_MIN: usize = 2 << 20;
 /// Each acknowledgement shrinks the remembered longest pause by this fraction, as a divisor.
@@ -54,8 +54,8 @@ impl Watch {
         }
     }
 
-    fn patience(&self) -> Duration {
-        (self.pause * 2).clamp(PATIENCE_MIN, PATIENCE_MAX)
+    fn stall_timeout(&self) -> Duration {
+        (self.pause * 2).clamp(STALL_TIMEOUT_MIN, STALL_TIMEOUT_MAX)
     }
 
     /// Records that the voter has the log up to `matched` of `last`. Returns for how long it has made no progress. A
@@ -67,7 +67,7 @@ impl Watch {
             // Cap the pause, so that one outage does not raise the timeout for long.
             self.pause = now
                 .since(since)
-                .min(self.patience().min(explained))
+                .min(self.stall_timeout().min(explained))
                 .max(self.pause - self.pause / DECAY);
         }
         match matched < last {
@@ -107,20 +107,20 @@ impl Observer<'_> {
         let own_wait: Duration = context.latency.recent_wait(context.now);
         let is_link_idle: bool = context.links.appended_bytes(voter.disk) < BUSY_BYTES_MIN;
         // On an idle link, only what slows the leader's own disk too may slow a healthy follower.
-        let explained: Duration = if is_link_idle { own_wait * 2 } else { PATIENCE_MAX };
+        let explained: Duration = if is_link_idle { own_wait * 2 } else { STALL_TIMEOUT_MAX };
         let matched: u64 = matched(self.node, voter.replica);
         let waited: Duration = watch.observe(matched, last, context.now, explained);
         // A disk that flushes slowly takes large batches, which its service time does not show.
         let flushes_slowly =
-            || self.succession.recent_wait(voter.replica) > (own_wait * SERVICE_TIME_RATIO).max(PATIENCE_MIN * 2);
-        if waited <= PATIENCE_MIN {
+            || self.succession.recent_wait(voter.replica) > (own_wait * SERVICE_TIME_RATIO).max(STALL_TIMEOUT_MIN * 2);
+        if waited <= STALL_TIMEOUT_MIN {
             // Acknowledging old entries does not help the writes that are waiting.
             return is_link_idle && matched < self.node.raft.raft_log.committed && flushes_slowly();
         }
         let waited: Duration = waited.saturating_sub(context.link_delay(voter.disk));
-        let is_outage: bool = waited > PATIENCE_MAX || flushes_slowly() || self.has_slow_disk(context, voter);
+        let is_outage: bool = waited > STALL_TIMEOUT_MAX || flushes_slowly() || self.has_slow_disk(context, voter);
         watch.is_returning |= is_outage;
-        is_outage || waited > watch.patience()
+        is_outage || waited > watch.stall_timeout()
     }
 
     fn has_slow_disk(&self, context: &DiskContext, voter: &Member) -> bool {
@@ -160,7 +160,7 @@ impl Observer<'_> {
         watch.is_returning = is_far
             || watch
                 .waits_since
-                .is_some_and(|since| context.now.since(since) > PATIENCE_MIN);
+                .is_some_and(|since| context.now.since(since) > STALL_TIMEOUT_MIN);
         is_far
     }
 }

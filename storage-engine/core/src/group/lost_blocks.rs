@@ -21,12 +21,12 @@ use crate::mutation::mutated;
 
 /// Whether a replica is only kept as a donor of blocks for repairs.
 #[derive(Default)]
-pub(super) struct Carrying {
+pub(super) struct Donor {
     /// The replica has left its group, and only supplies blocks for repairs.
     is_fenced: bool,
 }
 
-impl Carrying {
+impl Donor {
     pub(super) const fn is_fenced(&self) -> bool {
         self.is_fenced
     }

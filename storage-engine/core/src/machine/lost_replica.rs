@@ -47,17 +47,17 @@ pub(super) struct LostReplica {
 
 impl Running {
     /// Stops a replica that has lost a page of its block map. `what` describes the fault.
-    pub(super) fn lose(&mut self, number: GroupId, what: &str) {
+    pub(super) fn stop_lost_replica(&mut self, number: GroupId, what: &str) {
         let Some(status) = self.groups.get(&number).map(|group| group.status(&self.context)) else {
             return;
         };
-        self.give_up(number);
+        self.discard_replica(number);
         self.note_lost(status, what);
     }
 
     pub(super) fn note_lost(&mut self, mut status: GroupStatus, what: &str) {
         let (disk, group, replica) = (self.context.config.disk, status.spec.group, status.replica);
-        let reason: String = format!("disk {disk} {what}, where a part of the map of group {group} is");
+        let reason = format!("disk {disk} {what}, where a part of the map of group {group} is");
         tracing::error!(
             %replica,
             "{reason}. That replica has stopped and is rebuilt from the others; the disk's other replicas go on. If there is no \
@@ -86,7 +86,7 @@ impl Running {
     }
 
     /// Handles a Raft message for a group that does not run here. A leader's lasting contact drops a lost replica.
-    pub(super) fn call_to_lost(&mut self, wire: &RaftMessage) {
+    pub(super) fn contact_lost_replica(&mut self, wire: &RaftMessage) {
         let (now, timeout): (Timestamp, Duration) = (self.context.now, self.context.config.timing.election_timeout());
         let is_led = |lost: &&mut LostReplica| {
             matches!(wire.kind, RaftKind::Append | RaftKind::Heartbeat)
