@@ -15,7 +15,7 @@ use cairn_core::event::{Command, DeviceId, GroupSpec, GroupStatus};
 use cairn_history::rng::Rng;
 
 use crate::check::{Counts, Violation, catching};
-use crate::cluster::{Cluster, SECOND, Setup, disk_id, node_id, read_bytes};
+use crate::cluster::{Cluster, SECOND, Setup, disk_id, node_id, ops};
 use crate::mutant::Mutant;
 
 const VOLUMES: u64 = 5;
@@ -71,8 +71,7 @@ pub fn run(seed: u64, is_printing: bool, mutant: Mutant) -> Result<Counts, Viola
         for number in 0..VOLUMES {
             let mut members: Vec<usize> = world.nodes().collect();
             members.rotate_left(world.rng.pick(3));
-            let spec: GroupSpec = world.cluster.spec_on(GroupId(2 + number), 16, &members);
-            world.cluster.create(&spec);
+            let spec: GroupSpec = world.cluster.create_group_on(GroupId(2 + number), 16, &members);
             world.volumes.push((spec, 0));
         }
         for round in 1..=ROUNDS {
@@ -217,24 +216,14 @@ impl World {
         let (node, volume): (usize, usize) = ((victim + 1) % self.nodes().len(), self.rng.pick(self.volumes.len()));
         let (spec, held) = &mut self.volumes[volume];
         let device: DeviceId = self.cluster.open(node, spec);
-        let found: Bytes = read_bytes(self.cluster.call(
-            node,
-            device,
-            BlockOp::Read {
-                offset: 0,
-                length: 4096,
-            },
-        ));
+        let found: Bytes = self.cluster.read(node, device, 0, 4096);
         assert_eq!(
             found[0],
             std::mem::replace(held, byte),
             "[content] of group {}",
             spec.group
         );
-        let write: BlockOp = BlockOp::Write {
-            offset: 0,
-            data: vec![byte; 4096].into(),
-        };
+        let write: BlockOp = ops::write(0, vec![byte; 4096]);
         assert_eq!(
             self.cluster.call(node, device, write),
             Ok(BlockReply::Done),
@@ -247,9 +236,7 @@ impl World {
     fn heal(&mut self, victim: usize) {
         self.cluster.heal();
         self.cluster.heal_disk(victim);
-        if !self.cluster.nodes[victim].is_running() {
-            self.cluster.start(victim);
-        }
+        self.cluster.start_if_down(victim);
         self.cluster.run(Duration::from_nanos(
             self.cluster.nodes[victim].paused_until.saturating_sub(self.cluster.now) + 6 * SECOND,
         ));

@@ -6,9 +6,11 @@ use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockReply, Tag};
 use cairn_api::client::ClientId;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
+use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_core::Core;
 use cairn_core::config::CoreConfig;
 use cairn_core::event::{CommandError, CommandId, CommandReply, DeviceId, Event, RecoverySummary};
+use cairn_core::map::{BlockMap, Slot};
 use cairn_core::time::Timestamp;
 
 use super::disk::SimDisk;
@@ -137,6 +139,30 @@ impl Node {
 
     pub fn is_running(&self) -> bool {
         self.core.is_some()
+    }
+
+    /// The core of a node that runs.
+    pub fn running_core(&self) -> &Core {
+        self.core.as_ref().expect("the node runs")
+    }
+
+    /// The block map of the replica that a running node has of a group.
+    pub fn block_map(&self, group: GroupId) -> &BlockMap {
+        self.running_core().map(group).expect("the node has the group")
+    }
+
+    /// The byte offset on the disk of a block that has data.
+    pub fn place_of(&self, group: GroupId, lba: u64) -> u64 {
+        match self.block_map(group).slot(Lba(lba)) {
+            Slot::Data { block, .. } => block.0 * BLOCK_BYTES,
+            slot => panic!("{slot:?} at block {lba} of group {group}"),
+        }
+    }
+
+    /// Corrupts a block that has data.
+    pub fn rot_block(&mut self, group: GroupId, lba: u64) {
+        let offset: u64 = self.place_of(group, lba);
+        assert!(self.disk.rot(offset));
     }
 
     /// Whether its replica says that it leads the group.

@@ -2,11 +2,10 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply, Tag};
 use cairn_core::event::{DeviceId, GroupSpec};
 
-use super::cluster::{Cluster, read_bytes};
+use super::cluster::{Cluster, ops, read_bytes};
 use cairn_history::content;
 use cairn_history::content::SECTOR;
 use cairn_history::register::{History, OpId, Writer};
@@ -162,6 +161,13 @@ impl Workload {
             may_write: true,
             next_at: cluster.now,
         });
+    }
+
+    /// Opens the volume on a node, unless there is a client already.
+    pub fn ensure_client(&mut self, cluster: &mut Cluster, node: usize) {
+        if self.clients.is_empty() {
+            self.open(cluster, node);
+        }
     }
 
     /// Closes the device of a client; what it has under way may still land.
@@ -387,11 +393,7 @@ impl Workload {
             let request = if dice < trim {
                 BlockOp::Trim { offset, length }
             } else {
-                BlockOp::WriteZeroes {
-                    offset,
-                    length,
-                    no_hole: self.rng.chance(50),
-                }
+                ops::write_zeroes(offset, length, self.rng.chance(50))
             };
             self.submit(cluster, index, request, Kind::Write(op), sectors, 0);
         }
@@ -432,20 +434,14 @@ impl Workload {
         );
         let writer = self.clients[index].writer();
         let op = self.history.begin_write(cluster.now, writer, sectors.clone(), stamp);
-        let request = BlockOp::Write {
-            offset: sectors.start * SECTOR as u64,
-            data: Bytes::from(data),
-        };
+        let request = ops::write(sectors.start * SECTOR as u64, data);
         self.submit(cluster, index, request, Kind::Write(op), sectors, stamp);
     }
 
     fn submit_read(&mut self, cluster: &mut Cluster, index: usize, sectors: Range<u64>) {
         let op = self.history.begin_read(cluster.now, sectors.clone());
         let length = u32::try_from((sectors.end - sectors.start) * SECTOR as u64).unwrap();
-        let request = BlockOp::Read {
-            offset: sectors.start * SECTOR as u64,
-            length,
-        };
+        let request = ops::read(sectors.start * SECTOR as u64, length);
         self.submit(cluster, index, request, Kind::Read(op), sectors, 0);
     }
 
@@ -478,6 +474,13 @@ impl Workload {
         } else {
             sectors.start..sectors.start + 1
         }
+    }
+
+    /// Drains within `nanos`, checks the whole window through the first client, and compares the replicas.
+    pub fn drain_and_verify(&mut self, cluster: &mut Cluster, nanos: u64) {
+        self.drain(cluster, nanos);
+        self.verify_all(cluster, 0);
+        cluster.quiesce(&self.spec);
     }
 
     /// Reads the whole window through a client and checks it.

@@ -6,7 +6,7 @@ use cairn_core::event::{Command, DeviceId, GroupSpec};
 
 use super::volume::MIB;
 use super::{CALM_RATE, NODES, World, choose};
-use crate::cluster::{MILLISECOND, SECOND};
+use crate::cluster::{MILLISECOND, SECOND, ops};
 use crate::node::DeviceResult;
 
 /// The size of the thin volume, and of each request that zeroes it.
@@ -33,8 +33,7 @@ impl World {
 
     /// Starts a node. Now and then it fails again while it catches up.
     fn bring_back(&mut self, node: usize) {
-        self.cluster.start(node);
-        self.cluster.await_recovery();
+        self.cluster.recover(node);
         if self.rng.chance(30) {
             self.note("failures during a catch-up");
             let nanos: u64 = self.rng.below(2 * SECOND);
@@ -66,7 +65,7 @@ impl World {
         self.note("bursts of deletions");
         let groups: Vec<GroupId> = (0..self.rng.between(10, 80)).map(|_| self.next_group()).collect();
         for group in &groups {
-            self.cluster.create(&self.cluster.spec_on(*group, MIB, &[node]));
+            self.cluster.create_group_on(*group, MIB, &[node]);
         }
         self.cluster.nodes[node].write_latency = Some((4 * MILLISECOND, 8 * MILLISECOND));
         for group in groups {
@@ -88,16 +87,11 @@ impl World {
     fn zero_thin_volume(&mut self) {
         self.note("thin volumes zeroed");
         let (group, members): (GroupId, Vec<usize>) = (self.next_group(), self.draw_members());
-        let spec: GroupSpec = self.cluster.spec_on(group, THIN_GIB * 1024 * MIB, &members);
-        self.cluster.create(&spec);
+        let spec: GroupSpec = self.cluster.create_group_on(group, THIN_GIB * 1024 * MIB, &members);
         let device: DeviceId = self.cluster.open(members[0], &spec);
         for number in 0..THIN_GIB / ZEROED_GIB {
             let length: u64 = ZEROED_GIB << 30;
-            let op: BlockOp = BlockOp::WriteZeroes {
-                offset: number * length,
-                length,
-                no_hole: true,
-            };
+            let op: BlockOp = ops::write_zeroes(number * length, length, true);
             let reply: DeviceResult = self.cluster.call(members[0], device, op);
             if let Err(error) = reply {
                 assert_eq!(error, BlockError::NoSpace, "[error] zeros were refused");

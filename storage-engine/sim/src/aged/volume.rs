@@ -15,7 +15,7 @@ use cairn_core::event::{DeviceId, GroupSpec};
 use cairn_history::rng::Rng;
 
 use super::STEP;
-use crate::cluster::{Cluster, read_bytes};
+use crate::cluster::{Cluster, ops};
 
 /// Blocks in a MiB, which is the longest write.
 pub(super) const MIB: u64 = 256;
@@ -63,8 +63,7 @@ fn payload(pattern: u64, blocks: u64) -> Bytes {
 
 impl Volume {
     pub(super) fn create(cluster: &mut Cluster, group: GroupId, size: u64, members: &[usize], length: u64) -> Self {
-        let spec: GroupSpec = cluster.spec_on(group, size, members);
-        cluster.create(&spec);
+        let spec: GroupSpec = cluster.create_group_on(group, size, members);
         Self {
             device: Some(cluster.open(members[0], &spec)),
             spec,
@@ -138,10 +137,7 @@ impl Volume {
             return;
         }
         let (device, pattern): (DeviceId, u64) = (self.device(cluster), rng.below(PATTERNS));
-        let op: BlockOp = BlockOp::Write {
-            offset: blocks.start * BLOCK_BYTES,
-            data: payload(pattern, blocks.end - blocks.start),
-        };
+        let op: BlockOp = ops::write(blocks.start * BLOCK_BYTES, payload(pattern, blocks.end - blocks.start));
         let tag: Tag = cluster.submit(self.members[0], device, op);
         self.in_flight.insert(
             tag,
@@ -203,11 +199,8 @@ impl Volume {
     pub(super) fn verify(&mut self, cluster: &mut Cluster) {
         let (device, group): (DeviceId, GroupId) = (self.device(cluster), self.spec.group);
         for (first, patterns) in (0..).step_by(index(MIB)).zip(self.model.chunks(index(MIB))) {
-            let op: BlockOp = BlockOp::Read {
-                offset: first * BLOCK_BYTES,
-                length: u32::try_from(patterns.len()).unwrap() * BLOCK_SIZE,
-            };
-            let data: Bytes = read_bytes(cluster.call(self.members[0], device, op));
+            let length: u32 = u32::try_from(patterns.len()).unwrap() * BLOCK_SIZE;
+            let data: Bytes = cluster.read(self.members[0], device, first * BLOCK_BYTES, length);
             for ((lba, pattern), block) in (first..).zip(patterns).zip(data.chunks(BLOCK_SIZE as usize)) {
                 let is_right: bool = pattern.is_none_or(|pattern| payload(pattern, 1) == block);
                 assert!(

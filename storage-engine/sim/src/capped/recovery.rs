@@ -1,9 +1,9 @@
 //! Trials in which a replica catches up after a restart, or is rebuilt.
 
-use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::block::BlockOp;
 
 use super::{Draw, Figure, Hardware, KIB, MIB, Pattern, World};
-use crate::cluster::{SECOND, Setup};
+use crate::cluster::{SECOND, Setup, ops};
 
 /// Adds 1 to 16 volumes of so many bytes together. Returns their count and the size of each.
 fn volumes(draw: &mut Draw, world: &mut World, bytes: u64) -> (usize, u64) {
@@ -53,8 +53,7 @@ fn miss(draw: &mut Draw, bytes_min: u64, is_loaded: bool) -> (World, u64, Cost) 
     world.pass(0..count, pattern, if is_loaded { each } else { each / 2 });
     let missed: u64 = world.done_bytes;
     let cost: Cost = cost_of(&mut world, 2, |world| {
-        world.cluster.start(2);
-        world.cluster.await_recovery();
+        world.cluster.recover(2);
         world.start(0..count, pattern, if is_loaded { u64::MAX } else { 0 });
     });
     (world, missed, cost)
@@ -135,14 +134,8 @@ pub(super) fn few_changes(draw: &mut Draw) -> (World, Vec<Figure>) {
     world.pass(0..1, filling, 32 * MIB);
     world.compare_replicas();
     world.cluster.kill(2);
-    let trim: BlockOp = BlockOp::Trim {
-        offset: draw.rng.between(512, 8000) * 4 * KIB,
-        length: 12 * KIB,
-    };
-    assert_eq!(
-        world.cluster.call(0, world.volumes[0].device, trim),
-        Ok(BlockReply::Done)
-    );
+    let trim: BlockOp = ops::trim(draw.rng.between(512, 8000) * 4 * KIB, 12 * KIB);
+    world.cluster.perform(0, world.volumes[0].device, trim);
     world.pass(0..1, Pattern::writes(4 * KIB, 8), 512 * KIB);
     let cost: Cost = cost_of(&mut world, 2, |world| world.cluster.start(2));
     (

@@ -132,14 +132,7 @@ pub(super) fn scan_and_scrub(draw: &mut Draw) -> (World, Vec<Figure>) {
         );
     }
     let scrubbing: u64 = (0..10).map(|_| world.run(3 * SECOND)).min().unwrap();
-    world.start(
-        table..database,
-        Pattern {
-            is_read: true,
-            ..draw.writes(64 * KIB, 4 * MIB)
-        },
-        u64::MAX,
-    );
+    world.start(table..database, draw.writes(64 * KIB, 4 * MIB).reading(), u64::MAX);
     world.run(8 * SECOND);
     let longest: u64 = world.take_latencies(database).pop().unwrap();
     (

@@ -59,10 +59,7 @@ fn small_writes(draw: &mut Draw) -> (World, Vec<Figure>) {
     let hardware: Hardware = draw.choose(&[Hardware::Lan, Hardware::Cloud, Hardware::HardDisk]);
     let mut world: World = world_on(draw, hardware);
     world.add_volume(16 * MIB, 0);
-    let pattern: Pattern = Pattern {
-        is_random: true,
-        ..Pattern::writes(4 * KIB, draw.choose(&[1, 4, 32]))
-    };
+    let pattern: Pattern = Pattern::writes(4 * KIB, draw.choose(&[1, 4, 32])).at_random();
     world.start(0..1, pattern, u64::MAX);
     world.run(SECOND / 2);
     let (_, [written, _, stored]): (u64, [u64; 3]) = measure(&mut world);

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, Tag};
-use cairn_api::ids::{GroupId, ReplicaId};
+use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::config::Limits;
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, GroupStatus, Member, MemberChange, MemberKind};
+use cairn_core::event::{DeviceId, GroupSpec, GroupStatus, Member, MemberChange, MemberKind};
 
-use crate::cluster::{Cluster, MICROSECOND, MILLISECOND, SECOND, Setup, disk_id, node_id};
+use crate::cluster::{Cluster, MICROSECOND, MILLISECOND, SECOND, Setup, commands, member, ops};
 use crate::disk::timing::DiskCaps;
 
 pub const KIB: u64 = 1 << 10;
@@ -73,10 +73,7 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    pub const DATABASE: Self = Self {
-        is_random: true,
-        ..Self::writes(8 * KIB, 1)
-    };
+    pub const DATABASE: Self = Self::writes(8 * KIB, 1).at_random();
 
     pub const fn writes(bytes: u64, depth: u64) -> Self {
         Self {
@@ -85,6 +82,18 @@ impl Pattern {
             is_random: false,
             is_read: false,
         }
+    }
+
+    /// The same requests at random offsets.
+    pub const fn at_random(mut self) -> Self {
+        self.is_random = true;
+        self
+    }
+
+    /// Reads of the same size and depth.
+    pub const fn reading(mut self) -> Self {
+        self.is_read = true;
+        self
     }
 
     /// What one request stores or fetches.
@@ -219,10 +228,7 @@ impl World {
             let op: BlockOp = if is_read {
                 BlockOp::Read { offset, length }
             } else {
-                BlockOp::Write {
-                    offset,
-                    data: self.noise.slice(from..from + length as usize),
-                }
+                ops::write(offset, self.noise.slice(from..from + length as usize))
             };
             volume
                 .in_flight
@@ -313,18 +319,12 @@ impl World {
 
     /// Gives each volume a learner on node 3.
     pub fn add_learners(&mut self) {
-        let member: Member = Member::data(ReplicaId(4), node_id(3), disk_id(3));
+        let member: Member = member(3);
         for Volume { spec, .. } in &mut self.volumes {
-            assert_eq!(
-                self.cluster.make_replica(3, spec, member.replica),
-                Ok(CommandReply::Done)
-            );
+            self.cluster.add_replica(3, spec, member.replica);
             self.cluster.start_command(
                 0,
-                Command::ChangeMembers {
-                    group: spec.group,
-                    change: MemberChange::AddLearner(member),
-                },
+                commands::change_members(spec.group, MemberChange::AddLearner(member)),
             );
             spec.members.push(member);
         }

@@ -14,7 +14,7 @@ use cairn_core::event::{
 use cairn_core::map::MapRun;
 use cairn_format::peer::{GatewayOp, GatewayRequest, PeerMessage};
 
-use super::{Cluster, disk_id, node_id};
+use super::{Cluster, member};
 use crate::node::DeviceResult;
 
 /// After so many tenths of a second a replica that is behind is behind for want of room, if it has none.
@@ -43,7 +43,6 @@ impl Cluster {
 
     /// A volume with a replica on each of these nodes.
     pub fn spec_on(&self, group: GroupId, size_blocks: u64, members: &[usize]) -> GroupSpec {
-        let member = |number: usize| Member::data(ReplicaId(number as u64 + 1), node_id(number), disk_id(number));
         GroupSpec {
             base: None,
             group,
@@ -67,12 +66,30 @@ impl Cluster {
         self.nodes[number].command_replies.remove(&id).unwrap()
     }
 
+    /// Sends a command that returns no data, and asserts that it succeeds.
+    #[track_caller]
+    pub fn execute(&mut self, number: usize, command: Command) {
+        assert_eq!(self.command(number, command), Ok(CommandReply::Done));
+    }
+
+    /// Creates a group on the first `members` nodes, as [`Self::create`] does.
+    pub fn create_group(&mut self, group: GroupId, size_blocks: u64, members: usize) -> GroupSpec {
+        self.create_group_on(group, size_blocks, &Vec::from_iter(0..members))
+    }
+
+    /// Creates a group on these nodes, as [`Self::create`] does.
+    pub fn create_group_on(&mut self, group: GroupId, size_blocks: u64, members: &[usize]) -> GroupSpec {
+        let spec: GroupSpec = self.spec_on(group, size_blocks, members);
+        self.create(&spec);
+        spec
+    }
+
     /// Makes a group on all its members, and waits until it has a leader that all of them know.
     pub fn create(&mut self, spec: &GroupSpec) {
         self.await_recovery();
         for member in &spec.members {
             let number = self.number_of(member.disk);
-            assert_eq!(self.make_replica(number, spec, member.replica), Ok(CommandReply::Done));
+            self.add_replica(number, spec, member.replica);
         }
         self.await_leader(spec.group, Duration::from_secs(10));
     }
@@ -86,6 +103,12 @@ impl Cluster {
     ) -> Result<CommandReply, CommandError> {
         let spec = spec.clone();
         self.command(number, Command::CreateGroup { spec, replica })
+    }
+
+    /// Makes a replica, and asserts that this succeeds.
+    #[track_caller]
+    pub fn add_replica(&mut self, number: usize, spec: &GroupSpec, replica: ReplicaId) {
+        assert_eq!(self.make_replica(number, spec, replica), Ok(CommandReply::Done));
     }
 
     /// Waits until all running cores have recovered.
@@ -270,9 +293,7 @@ impl Cluster {
         limit: Duration,
     ) -> Option<DeviceResult> {
         let tag = self.submit(number, device, op);
-        self.run_until(limit, |cluster| {
-            cluster.nodes[number].replies.contains_key(&(device, tag))
-        });
+        self.await_reply(number, device, tag, limit);
         self.take_reply(number, device, tag)
     }
 

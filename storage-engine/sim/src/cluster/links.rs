@@ -282,11 +282,16 @@ impl Cluster {
         self.plan_dial(from, to);
     }
 
+    /// Cuts two nodes off from each other, both ways.
+    pub fn block_between(&mut self, one: usize, other: usize) {
+        self.block(one, other);
+        self.block(other, one);
+    }
+
     /// Cuts a node off from all others, both ways.
     pub fn isolate(&mut self, number: usize) {
         for other in (0..self.nodes.len()).filter(|other| *other != number) {
-            self.block(number, other);
-            self.block(other, number);
+            self.block_between(number, other);
         }
     }
 
@@ -309,7 +314,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn number_of(&self, disk: DiskId) -> usize {
+    pub fn number_of(&self, disk: DiskId) -> usize {
         self.nodes
             .iter()
             .position(|node| node.config.disk == disk)

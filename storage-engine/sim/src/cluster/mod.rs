@@ -6,10 +6,13 @@
 //! The cluster injects no faults itself: a test or [`crate::run`] does.
 
 mod checkpoints;
+pub mod commands;
 mod comparisons;
 mod control;
 mod export;
 mod links;
+pub mod ops;
+mod restarts;
 mod secrets;
 mod superblocks;
 
@@ -27,7 +30,7 @@ use cairn_core::event::{
     Command, Damage, DeviceId, Difference, DiskFault, Effect, Event, IoId, RecoverySummary, Report,
 };
 use cairn_format::entry::EntryHeader;
-use cairn_format::member::MemberChange;
+use cairn_format::member::{Member, MemberChange};
 use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
 use cairn_format::superblock::{Geometry, Superblock};
 use cairn_format::{chunk, frame};
@@ -112,6 +115,16 @@ impl Setup {
             compares: false,
             may_differ: false,
         }
+    }
+
+    pub fn with_nodes(self, nodes: usize) -> Self {
+        Self { nodes, ..self }
+    }
+
+    /// Disks of `mib` MiB with segments of 2 MiB, which fill soon.
+    pub fn with_small_disks(mut self, mib: u64) -> Self {
+        (self.disk_bytes, self.segment_bytes) = (mib << 20, 2 << 20);
+        self
     }
 
     fn fresh_disk(&self, number: usize) -> SimDisk {
@@ -933,4 +946,9 @@ pub fn node_id(number: usize) -> NodeId {
 
 pub fn disk_id(number: usize) -> DiskId {
     DiskId::from_bytes([0xD0 + u8::try_from(number).unwrap(); 16])
+}
+
+/// A data replica on a node. Its replica id is the node's number plus one.
+pub fn member(number: usize) -> Member {
+    Member::data(ReplicaId(number as u64 + 1), node_id(number), disk_id(number))
 }

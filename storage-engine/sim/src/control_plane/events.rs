@@ -121,9 +121,7 @@ impl World {
     }
 
     pub(super) fn stop(&mut self, node: usize) {
-        if self.cluster.nodes[node].is_running() {
-            self.cluster.crash(node);
-        }
+        self.cluster.crash_if_running(node);
         self.cluster.nodes[node].command_replies.clear();
         if let Some(engine) = self.machines[node].engine.take() {
             self.machines[node].copy = engine.view;
@@ -177,8 +175,7 @@ impl World {
                 machine.is_cut_off = cut.contains(&other);
             }
             for own in cut.iter().filter(|_| !cut.contains(&other)) {
-                self.cluster.block(*own, other);
-                self.cluster.block(other, *own);
+                self.cluster.block_between(*own, other);
             }
         }
     }

@@ -167,8 +167,7 @@ impl World {
         // Slowly enough, in some runs, for things to happen in the middle of a move.
         setup.limits.catch_up_rate = [32 << 10, 128 << 20][rng.pick(2)];
         let mut cluster = Cluster::new(setup);
-        let meta: GroupSpec = cluster.spec(GroupId::META, 0, if nodes > 4 && rng.chance(50) { 5 } else { 3 });
-        cluster.create(&meta);
+        let meta: GroupSpec = cluster.create_group(GroupId::META, 0, if nodes > 4 && rng.chance(50) { 5 } else { 3 });
         cluster.takes_notice = true;
         (nodes..nodes + SPARES).for_each(|spare| cluster.kill(spare));
         let machines = (0..nodes).map(|_| Machine {

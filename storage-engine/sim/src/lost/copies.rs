@@ -45,10 +45,7 @@ pub(super) fn catch_up(world: &mut World) {
 pub(super) fn add_member(world: &mut World, node: usize, disturbs: bool) {
     let (group, created): (GroupId, GroupSpec) = (world.spec.group, world.created.clone());
     let member: Member = Member::data(ReplicaId(world.number()), node_id(node), disk_id(node));
-    assert_eq!(
-        world.cluster.make_replica(node, &created, member.replica),
-        Ok(CommandReply::Done)
-    );
+    world.cluster.add_replica(node, &created, member.replica);
     let change = |change: MemberChange| Command::ChangeMembers { group, change };
     world.insist(&change(MemberChange::AddLearner(member)));
     world.spec.members.push(member);
@@ -74,10 +71,7 @@ fn replace_member(world: &mut World, disturbs: bool) -> usize {
     world.insist(&Command::ChangeMembers { group, change });
     world.spec.members.retain(|member| member.replica != replica);
     world.settle();
-    assert_eq!(
-        world.cluster.command(old, Command::DropGroup(group)),
-        Ok(CommandReply::Done)
-    );
+    world.cluster.execute(old, Command::DropGroup(group));
     world.cluster.nodes[old].leaders.remove(&group);
     new
 }
@@ -200,10 +194,7 @@ pub(super) fn flatten_clone(world: &mut World) {
     members.iter().for_each(|node| world.check_list(*node));
     world.check_reads(None);
     for node in members {
-        assert_eq!(
-            world.cluster.command(node, Command::DropGroup(group)),
-            Ok(CommandReply::Done)
-        );
+        world.cluster.execute(node, Command::DropGroup(group));
     }
     (world.spec, world.model) = source;
 }

@@ -95,12 +95,9 @@ pub(super) fn salvage(world: &mut World) {
     };
     world.cluster.is_salvaged = true;
     let change: MemberChange = MemberChange::Salvage(salvage);
-    assert_eq!(
-        world
-            .cluster
-            .command(survivor, Command::ChangeMembers { group, change }),
-        Ok(CommandReply::Done)
-    );
+    world
+        .cluster
+        .execute(survivor, Command::ChangeMembers { group, change });
     world.spec.members = vec![member];
     repair(
         world,
@@ -126,10 +123,7 @@ pub(super) fn salvage(world: &mut World) {
         "[history] a fenced replica leads"
     );
     for node in [one, other] {
-        assert_eq!(
-            world.cluster.command(node, Command::DropGroup(group)),
-            Ok(CommandReply::Done)
-        );
+        world.cluster.execute(node, Command::DropGroup(group));
     }
     repair(world, survivor, RepairStep::SetDonors(Vec::new()));
     [one, other]

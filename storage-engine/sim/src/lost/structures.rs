@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{Command, CommandReply};
+use cairn_core::event::Command;
 use cairn_format::anchor::ANCHOR_OFFSETS;
 
 use super::model::block_of;
@@ -27,7 +27,7 @@ fn structures_of(world: &World, node: usize) -> Vec<u64> {
 pub(super) fn corrupt_and_scrub(world: &mut World) {
     let members: Vec<usize> = world.members();
     let node: usize = members[world.rng.pick(members.len())];
-    assert_eq!(world.cluster.command(node, Command::Checkpoint), Ok(CommandReply::Done));
+    world.cluster.execute(node, Command::Checkpoint);
     world.cluster.run(Duration::from_millis(500));
     let pages = world
         .cluster

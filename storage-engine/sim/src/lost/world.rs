@@ -44,18 +44,15 @@ impl World {
         let mut setup: Setup = Setup {
             mutant,
             nodes: NODES,
-            disk_bytes: 96 << 20,
-            segment_bytes: 2 << 20,
             compares: true,
-            ..Setup::new(seed)
+            ..Setup::new(seed).with_small_disks(96)
         };
         setup.limits.scrub.bytes_per_s = 0;
         setup.limits.map_bytes_max = [0, 0, 8 << 10][rng.pick(3)];
         setup.limits.log_kept_max = [8, 65_536][rng.pick(2)];
         let mut cluster: Cluster = Cluster::new(setup);
         cluster.trace.is_printing = is_printing;
-        let spec: GroupSpec = cluster.spec(GroupId(2), BLOCKS, [1, 3, 3][rng.pick(3)]);
-        cluster.create(&spec);
+        let spec: GroupSpec = cluster.create_group(GroupId(2), BLOCKS, [1, 3, 3][rng.pick(3)]);
         Self {
             cluster,
             rng,
@@ -238,12 +235,7 @@ impl World {
     /// Where a node has a version, in bytes. A revert may have written it twice.
     pub(super) fn places(&mut self, node: usize, (lba, stamp): Version) -> Vec<u64> {
         self.cluster.load_maps(node);
-        let map: &BlockMap = self.cluster.nodes[node]
-            .core
-            .as_ref()
-            .unwrap()
-            .map(self.spec.group)
-            .unwrap();
+        let map: &BlockMap = self.cluster.nodes[node].block_map(self.spec.group);
         let place = |slot: Slot| match slot {
             Slot::Data { block, crc } if crc == crc32c::crc32c(&block_of(stamp)) => Some(block.0 * BLOCK_BYTES),
             _ => None,
@@ -303,8 +295,7 @@ impl World {
 
     /// Returns why the disk is refused, if it is.
     fn try_start(&mut self, node: usize) -> Option<String> {
-        self.cluster.start(node);
-        self.cluster.await_recovery();
+        self.cluster.recover(node);
         self.cluster.nodes[node].failure.take()
     }
 
@@ -327,10 +318,7 @@ impl World {
             0 => ScrubRequest::BeginSurface { bytes_per_s },
             _ => ScrubRequest::Begin { bytes_per_s },
         };
-        assert_eq!(
-            self.cluster.command(node, Command::Scrub(begin)),
-            Ok(CommandReply::Done)
-        );
+        self.cluster.execute(node, Command::Scrub(begin));
         let mut report: Option<ScrubReport> = None;
         self.until("a scrub ends", |world| {
             if let Ok(CommandReply::Scrub(ScrubStatus {

@@ -9,7 +9,6 @@ mod volume;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_api::block::BlockOp;
 use cairn_api::history::Point;
 use cairn_api::ids::SnapshotId;
 use cairn_core::event::{Command, CommandReply, DeviceId, HistoryStep, SpaceStatus};
@@ -17,7 +16,7 @@ use cairn_history::rng::Rng;
 
 use self::volume::{Content, GROUP, Volume};
 use crate::check::{Counts, Violation, catching};
-use crate::cluster::{Cluster, MILLISECOND, Setup};
+use crate::cluster::{Cluster, MILLISECOND, Setup, commands, ops};
 use crate::mutant::Mutant;
 
 const ROUNDS: usize = 5;
@@ -42,10 +41,8 @@ pub fn run(seed: u64, is_printing: bool, mutant: Mutant) -> Result<Counts, Viola
         let mut rng: Rng = Rng::new(seed);
         let mut setup: Setup = Setup {
             mutant,
-            disk_bytes: 128 << 20,
-            segment_bytes: 2 << 20,
             compares: true,
-            ..Setup::new(seed)
+            ..Setup::new(seed).with_small_disks(128)
         };
         setup.limits.map_bytes_max = [0, 16 << 10][rng.pick(2)];
         setup.read_latency.1 = [1, 30][rng.pick(2)] * MILLISECOND;
@@ -88,10 +85,7 @@ impl World {
     }
 
     fn detach(&self) -> Command {
-        Command::Detach {
-            spec: self.volume.spec.clone(),
-            force: true,
-        }
+        commands::detach(&self.volume.spec, true)
     }
 
     fn round(&mut self) {
@@ -184,7 +178,7 @@ impl World {
             self.volume.cluster.run(Duration::from_micros(self.rng.below(6000)));
             self.disturb(target, &before);
         }
-        self.heal();
+        self.volume.cluster.heal_and_recover();
         if !self.ends() {
             self.make_room([target, snapshot]);
             assert!(self.ends(), "[liveness] a revert does not end");
@@ -227,17 +221,6 @@ impl World {
         }
     }
 
-    fn heal(&mut self) {
-        let cluster: &mut Cluster = &mut self.volume.cluster;
-        cluster.heal();
-        for node in 0..NODES {
-            if !cluster.nodes[node].is_running() {
-                cluster.start(node);
-            }
-        }
-        cluster.await_recovery();
-    }
-
     fn disturb(&mut self, target: SnapshotId, before: &Content) {
         let (Some(true), Some(leader)) = (self.is_reverting(), self.volume.cluster.leader(GROUP)) else {
             return;
@@ -245,22 +228,19 @@ impl World {
         match self.rng.below(7) {
             0 => {
                 self.note("power cuts in a revert");
-                let running: Vec<usize> = (0..NODES)
-                    .filter(|node| self.volume.cluster.nodes[*node].is_running())
-                    .collect();
-                running.into_iter().for_each(|node| self.volume.cluster.crash(node));
-                self.heal();
+                (0..NODES).for_each(|node| self.volume.cluster.crash_if_running(node));
+                self.volume.cluster.heal_and_recover();
             }
             1 => {
                 self.note("leaders crashed in a revert");
                 self.volume.cluster.crash(leader);
-                self.heal();
+                self.volume.cluster.heal_and_recover();
             }
             2 => {
                 self.note("leaders isolated in a revert");
                 self.volume.cluster.isolate(leader);
                 self.volume.cluster.run(Duration::from_millis(self.rng.below(2000)));
-                self.heal();
+                self.volume.cluster.heal_and_recover();
             }
             3 => {
                 if self.volume.ask(&Command::History(GROUP, HistoryStep::Cancel)).is_some() {
@@ -309,18 +289,7 @@ impl World {
             return;
         }
         let device: DeviceId = self.volume.cluster.open(leader, &self.volume.spec);
-        let is_read: bool = self
-            .volume
-            .cluster
-            .call(
-                leader,
-                device,
-                BlockOp::Read {
-                    offset: 0,
-                    length: 4096,
-                },
-            )
-            .is_ok();
+        let is_read: bool = self.volume.cluster.call(leader, device, ops::read(0, 4096)).is_ok();
         self.volume.cluster.close(leader, device);
         self.volume.ask(&self.detach());
         assert!(

@@ -10,7 +10,7 @@ use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{Command, CommandId, CommandReply, DeviceId, GroupSpec};
 use cairn_history::rng::Rng;
 
-use crate::cluster::{Cluster, read_bytes};
+use crate::cluster::{Cluster, ops};
 
 pub(super) const GROUP: GroupId = GroupId(2);
 const READ_BLOCKS: u32 = 256;
@@ -28,8 +28,7 @@ pub(super) struct Volume {
 
 impl Volume {
     pub(super) fn new(mut cluster: Cluster, blocks: u64) -> Self {
-        let spec: GroupSpec = cluster.spec(GROUP, blocks, 3);
-        cluster.create(&spec);
+        let spec: GroupSpec = cluster.create_group(GROUP, blocks, 3);
         Self {
             cluster,
             spec,
@@ -74,21 +73,14 @@ impl Volume {
             blocks.clone().for_each(|block| _ = self.content.remove(&block));
             let op: BlockOp = match rng.below(10) {
                 0 => BlockOp::Trim { offset, length },
-                1 => BlockOp::WriteZeroes {
-                    offset,
-                    length,
-                    no_hole: true,
-                },
+                1 => ops::write_zeroes(offset, length, true),
                 _ => {
                     let stamped = |block: u64| {
                         self.stamp += 1;
                         self.content.insert(block, self.stamp);
                         self.stamp.to_le_bytes().repeat(512)
                     };
-                    BlockOp::Write {
-                        offset,
-                        data: Vec::from_iter(blocks.map(stamped)).concat().into(),
-                    }
+                    ops::write(offset, Vec::from_iter(blocks.map(stamped)).concat())
                 }
             };
             assert_eq!(
@@ -103,14 +95,7 @@ impl Volume {
     pub(super) fn verify(&mut self, node: usize, snapshot: Option<SnapshotId>, expected: &Content) {
         let device: DeviceId = self.cluster.open_as(node, &self.spec, self.blocks, snapshot);
         for first in (0..self.blocks).step_by(READ_BLOCKS as usize) {
-            let bytes: Bytes = read_bytes(self.cluster.call(
-                node,
-                device,
-                BlockOp::Read {
-                    offset: first * BLOCK_BYTES,
-                    length: READ_BLOCKS * 4096,
-                },
-            ));
+            let bytes: Bytes = self.cluster.read(node, device, first * BLOCK_BYTES, READ_BLOCKS * 4096);
             for (block, data) in (first..).zip(bytes.chunks(4096)) {
                 let stamp: [u8; 8] = expected.get(&block).unwrap_or(&0).to_le_bytes();
                 assert!(

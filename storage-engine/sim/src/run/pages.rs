@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::block::BlockReply;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::event::{DeviceId, GroupSpec};
 use cairn_history::rng::Rng;
 
-use crate::cluster::{Cluster, Setup, read_bytes};
+use crate::cluster::{Cluster, Setup, ops};
 use crate::mutant::Mutant;
 
 const BLOCKS: u32 = 600;
@@ -29,33 +29,17 @@ pub(super) fn check(seed: u64, mutant: Mutant) {
     cluster.create(&spec);
     let device: DeviceId = cluster.open(0, &spec);
     assert_eq!(
-        cluster.call(
-            0,
-            device,
-            BlockOp::Trim {
-                offset,
-                length: BLOCK_BYTES
-            }
-        ),
+        cluster.call(0, device, ops::trim(offset, BLOCK_BYTES)),
         Ok(BlockReply::Done),
         "[error] a trim"
     );
-    cluster.submit(
-        0,
-        device,
-        BlockOp::Write {
-            offset,
-            data: vec![1; length as usize].into(),
-        },
-    );
+    cluster.submit(0, device, ops::write(offset, vec![1; length as usize]));
     cluster.run(Duration::from_micros(
         rng.below(2 * cluster.setup.write_latency.1 / 1000),
     ));
-    (0..3).for_each(|node| cluster.crash(node));
-    (0..3).for_each(|node| cluster.start(node));
-    cluster.await_recovery();
+    cluster.restart_together(0..3);
     let device: DeviceId = cluster.open(0, &spec);
-    let left: Bytes = read_bytes(cluster.call(0, device, BlockOp::Read { offset, length }));
+    let left: Bytes = cluster.read(0, device, offset, length);
     let blocks = || left.chunks(BLOCK_SIZE as usize);
     for (block, (before, this)) in (first + 1..).zip(blocks().zip(blocks().skip(1))) {
         assert!(

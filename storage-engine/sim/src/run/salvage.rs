@@ -10,10 +10,10 @@ use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp};
 use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{Command, DeviceId, GroupSpec, Member, MemberChange, Salvage};
+use cairn_core::event::{Command, DeviceId, GroupSpec, MemberChange, Salvage};
 use cairn_history::rng::Rng;
 
-use crate::cluster::{Cluster, MILLISECOND, Setup, disk_id, node_id, read_bytes};
+use crate::cluster::{Cluster, MILLISECOND, Setup, commands, member, ops, read_bytes};
 use crate::mutant::Mutant;
 
 const VOLUME: GroupId = GroupId(2);
@@ -37,16 +37,9 @@ struct Disaster {
     written: u64,
 }
 
-fn member(node: usize) -> Member {
-    Member::data(ReplicaId(node as u64 + 1), node_id(node), disk_id(node))
-}
-
 fn write_of(number: u64) -> BlockOp {
     let data: Vec<u8> = number.to_le_bytes().repeat(BLOCK_SIZE as usize / 8);
-    BlockOp::Write {
-        offset: number % BLOCKS * BLOCK_BYTES,
-        data: Bytes::from(data),
-    }
+    ops::write(number % BLOCKS * BLOCK_BYTES, data)
 }
 
 /// Runs one disaster.
@@ -54,16 +47,13 @@ pub(super) fn check(seed: u64, mutant: Mutant) {
     let mut rng: Rng = Rng::new(seed ^ 0x5A17_A6E0);
     let mut setup = Setup {
         nodes: 6,
-        disk_bytes: 64 << 20,
-        segment_bytes: 2 << 20,
         mutant,
         compares: true,
-        ..Setup::new(seed)
+        ..Setup::new(seed).with_small_disks(64)
     };
     setup.limits.log_kept_max = if rng.chance(50) { 8 } else { 1000 };
     let mut cluster: Cluster = Cluster::new(setup);
-    let spec: GroupSpec = cluster.spec(VOLUME, BLOCKS, 3);
-    cluster.create(&spec);
+    let spec: GroupSpec = cluster.create_group(VOLUME, BLOCKS, 3);
     let client: DeviceId = cluster.open(STRANGER, &spec);
     let survivor: usize = rng.pick(3);
     let mut disaster = Disaster {
@@ -103,10 +93,7 @@ impl Disaster {
 
     /// The number of the last write; all before it must be there.
     fn last_write(&mut self, node: usize, device: DeviceId) -> u64 {
-        let read = BlockOp::Read {
-            offset: 0,
-            length: BLOCK_SIZE * u32::try_from(BLOCKS).unwrap(),
-        };
+        let read = ops::read(0, BLOCK_SIZE * u32::try_from(BLOCKS).unwrap());
         let result = self.cluster.call_within(node, device, read, TIMEOUT);
         let data: Bytes = read_bytes(result.expect("[liveness] no reply to a read around a salvage"));
         let blocks = data.chunks(BLOCK_SIZE as usize);
@@ -150,23 +137,11 @@ impl Disaster {
         (0..3).filter(|node| *node != self.survivor).collect()
     }
 
-    fn restart(&mut self, node: usize) {
-        self.cluster.crash(node);
-        self.cluster.start(node);
-        self.cluster.await_recovery();
-    }
-
     /// Gives the last write in the snapshot, and one that the survivor has acknowledged.
     fn lose_quorum(&mut self) -> (u64, u64) {
         let (others, client): (Vec<usize>, DeviceId) = (self.others(), self.client);
         self.write(STRANGER, client, BLOCKS);
-        self.ask(
-            &[0, 1, 2],
-            &Command::CreateSnapshot {
-                group: VOLUME,
-                snapshot: SNAPSHOT,
-            },
-        );
+        self.ask(&[0, 1, 2], &commands::create_snapshot(VOLUME, SNAPSHOT));
         let at_snapshot: u64 = self.written;
         self.cluster.run(Duration::from_millis(400));
         // With one of the others away, the survivor is part of each quorum.
@@ -176,8 +151,7 @@ impl Disaster {
         let kept: u64 = self.written;
         if self.rng.chance(50) {
             self.cluster.isolate(self.survivor);
-            self.cluster.start(others[0]);
-            self.cluster.await_recovery();
+            self.cluster.recover(others[0]);
             self.write(STRANGER, client, 3);
             self.add(&others, STRANGER);
             self.cluster.crash(others[0]);
@@ -188,7 +162,7 @@ impl Disaster {
             .iter()
             .for_each(|node| self.cluster.heal_between(self.survivor, *node));
         if self.rng.chance(50) {
-            self.restart(self.survivor);
+            self.cluster.restart(self.survivor);
         }
         (at_snapshot, kept)
     }
@@ -200,14 +174,11 @@ impl Disaster {
             replica_last: REPLICA_LAST,
             generation: 1,
         };
-        let command = Command::ChangeMembers {
-            group: VOLUME,
-            change: MemberChange::Salvage(salvage),
-        };
+        let command = commands::change_members(VOLUME, MemberChange::Salvage(salvage));
         if self.rng.chance(60) {
             self.cluster.start_command(self.survivor, command.clone());
             self.cluster.run(Duration::from_nanos(self.rng.below(MILLISECOND)));
-            self.restart(self.survivor);
+            self.cluster.restart(self.survivor);
         }
         self.ask(&[self.survivor], &command);
     }
@@ -243,7 +214,7 @@ impl Disaster {
         }
         self.cluster.run(Duration::from_secs(1));
         let restarted: usize = voters[2 * self.rng.pick(2)];
-        self.restart(restarted);
+        self.cluster.restart(restarted);
         assert_eq!(
             self.last_write(NEWCOMERS[0], device),
             self.written,
@@ -271,13 +242,7 @@ impl Disaster {
                 self.cluster.run(Duration::from_millis(400));
             }
         }
-        self.ask(
-            &old,
-            &Command::CreateSnapshot {
-                group: VOLUME,
-                snapshot: SnapshotId(2),
-            },
-        );
+        self.ask(&old, &commands::create_snapshot(VOLUME, SnapshotId(2)));
         self.cluster.run(Duration::from_secs(1));
     }
 }

@@ -8,13 +8,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_api::ids::{GroupId, ReplicaId};
+use cairn_api::ids::GroupId;
 use cairn_core::event::{Command, GroupSpec, GroupStatus, Member, MemberChange};
 use cairn_core::membership::Membership;
 use cairn_history::rng::Rng;
 
 use crate::aim::Strike;
-use crate::cluster::{Cluster, MILLISECOND, Notice, SECOND, Setup, disk_id, node_id};
+use crate::cluster::{Cluster, MILLISECOND, Notice, SECOND, Setup, member};
 use crate::mutant::Mutant;
 use crate::workload::Workload;
 
@@ -43,19 +43,13 @@ struct Walk {
     agenda: BTreeSet<(u64, usize, Due)>,
 }
 
-fn member(node: usize) -> Member {
-    Member::data(ReplicaId(node as u64 + 1), node_id(node), disk_id(node))
-}
-
 /// Runs one walk.
 pub(super) fn check(seed: u64, mutant: Mutant) {
     let mut rng: Rng = Rng::new(seed ^ 0x512E_5000);
     let mut setup: Setup = Setup {
         nodes: REPLICAS + 1,
-        disk_bytes: 64 << 20,
-        segment_bytes: 2 << 20,
         mutant,
-        ..Setup::new(seed)
+        ..Setup::new(seed).with_small_disks(64)
     };
     setup.limits.log_kept_max = [8, 1000][rng.pick(2)];
     let mut cluster: Cluster = Cluster::new(setup);
@@ -63,8 +57,7 @@ pub(super) fn check(seed: u64, mutant: Mutant) {
         true => (GroupId::META, 0),
         false => (GroupId::FIRST_VOLUME, BLOCKS),
     };
-    let spec: GroupSpec = cluster.spec(group, blocks, [1, 1, 3, 5][rng.pick(4)]);
-    cluster.create(&spec);
+    let spec: GroupSpec = cluster.create_group(group, blocks, [1, 1, 3, 5][rng.pick(4)]);
     for node in spec.members.len()..REPLICAS {
         cluster.make_replica(node, &spec, member(node).replica).unwrap();
     }
@@ -185,9 +178,7 @@ impl Walk {
         self.cluster.takes_notice = false;
         for node in 0..REPLICAS {
             self.cluster.heal_disk(node);
-            if !self.cluster.nodes[node].is_running() {
-                self.cluster.start(node);
-            }
+            self.cluster.start_if_down(node);
         }
         self.cluster.await_recovery();
         let Some(members) = (0..200).find_map(|_| self.level_members()) else {

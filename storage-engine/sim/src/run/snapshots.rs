@@ -15,7 +15,7 @@ use cairn_history::content::{self, SECTOR};
 use cairn_history::register::{Cut, OpId};
 use cairn_history::rng::Rng;
 
-use crate::cluster::{MILLISECOND, SECOND, read_bytes};
+use crate::cluster::{MILLISECOND, SECOND, commands, ops, read_bytes};
 
 use super::agenda::Act;
 use super::asking::{ANSWERS_WITHIN, GivenCommand};
@@ -167,14 +167,8 @@ impl ScenarioRun<'_> {
     fn ask_for_snapshot(&mut self, volume: usize, state: &Snapshots) -> Option<GivenCommand> {
         let group = group_of(volume);
         let command = match state.wanted.as_ref()? {
-            WantedSnapshot::Made(snapshot, _) => Command::CreateSnapshot {
-                group,
-                snapshot: *snapshot,
-            },
-            WantedSnapshot::Gone(snapshot) => Command::DeleteSnapshot {
-                group,
-                snapshot: *snapshot,
-            },
+            WantedSnapshot::Made(snapshot, _) => commands::create_snapshot(group, *snapshot),
+            WantedSnapshot::Gone(snapshot) => commands::delete_snapshot(group, *snapshot),
             WantedSnapshot::Together => return None,
         };
         let claimants = self.cluster.claimants(group);
@@ -419,10 +413,7 @@ impl ScenarioRun<'_> {
 /// A read from a sector on, as long as reads are, in a volume of so many sectors.
 fn read_of(first: u64, sectors: u64) -> BlockOp {
     let count = READ_SECTORS.min(sectors - first);
-    BlockOp::Read {
-        offset: first * SECTOR as u64,
-        length: u32::try_from(count * SECTOR as u64).unwrap(),
-    }
+    ops::read(first * SECTOR as u64, u32::try_from(count * SECTOR as u64).unwrap())
 }
 
 fn values_of(bytes: &[u8], first: u64) -> Vec<u64> {

@@ -9,7 +9,7 @@ use cairn_history::rng::Rng;
 
 use super::world::{GROUP, World};
 use crate::check::Counts;
-use crate::cluster::{MICROSECOND, MILLISECOND, SECOND, Setup, disk_id, node_id};
+use crate::cluster::{MICROSECOND, MILLISECOND, SECOND, Setup, member};
 use crate::mutant::Mutant;
 
 /// Each new member gets a node of its own.
@@ -40,12 +40,10 @@ pub(super) fn run(seed: u64, is_printing: bool, mutant: Mutant) -> Counts {
     let mut rng: Rng = Rng::new(seed ^ 0x0DE5_7201);
     let mut setup: Setup = Setup {
         nodes: NODES,
-        disk_bytes: 256 << 20,
-        segment_bytes: 2 << 20,
         link_latency: (20 * MICROSECOND, choose(&mut rng, &[300, 300, 8_000]) * MICROSECOND),
         mutant,
         compares: true,
-        ..Setup::new(seed)
+        ..Setup::new(seed).with_small_disks(256)
     };
     setup.limits.log_kept_max = choose(&mut rng, &[20, 20, 200, 65_536]);
     setup.limits.headers_kept_max = choose(&mut rng, &[32, 4096]);
@@ -142,10 +140,7 @@ impl Trial {
             false => MemberKind::Data,
         };
         let node: usize = self.spare;
-        let new: Member = Member {
-            kind,
-            ..Member::data(ReplicaId(node as u64 + 1), node_id(node), disk_id(node))
-        };
+        let new: Member = Member { kind, ..member(node) };
         self.world.say(format_args!(
             "{kind:?} on n{node} is to replace {:?} {}",
             old.kind, old.replica
@@ -196,11 +191,7 @@ impl Trial {
         let victim: usize = leader.unwrap_or_else(|| self.member_node());
         if self.rng.chance(50) {
             self.world.say(format_args!("the power fails"));
-            for node in 0..NODES {
-                if self.world.cluster.nodes[node].is_running() {
-                    self.world.cluster.crash(node);
-                }
-            }
+            (0..NODES).for_each(|node| self.world.cluster.crash_if_running(node));
         }
         let before: Vec<(u64, u64)> = self.progress();
         self.world.destroy_and_verify(victim);

@@ -18,11 +18,9 @@ const BALLAST_STEP: u64 = 16;
 
 fn world(seed: u64, is_printing: bool, mutant: Mutant) -> World {
     let mut setup: Setup = Setup {
-        disk_bytes: 56 << 20,
-        segment_bytes: 2 << 20,
         mutant,
         compares: true,
-        ..Setup::new(seed)
+        ..Setup::new(seed).with_small_disks(56)
     };
     setup.limits.log_kept_max = 20;
     let mut world: World = World::new(setup, BLOCKS, LEADER, is_printing);
@@ -38,8 +36,7 @@ fn world(seed: u64, is_printing: bool, mutant: Mutant) -> World {
 
 /// Fills a node's disk with another volume, until at most so many blocks of its capacity are left.
 pub fn leave_room(cluster: &mut Cluster, ballast: GroupId, node: usize, blocks: u64) {
-    let spec: GroupSpec = cluster.spec_on(ballast, 1 << 16, &[node]);
-    cluster.create(&spec);
+    let spec: GroupSpec = cluster.create_group_on(ballast, 1 << 16, &[node]);
     let space: SpaceStatus = cluster.space_of(node);
     let device: DeviceId = cluster.open(node, &spec);
     let data: Bytes = vec![0xBA; usize::try_from(BALLAST_STEP * BLOCK_BYTES).unwrap()].into();
@@ -110,8 +107,7 @@ pub(super) fn full_replica(seed: u64, is_printing: bool, mutant: Mutant) -> Coun
     leave_room(&mut world.cluster, GROUP.next(), FOLLOWER, BLOCKS / 5);
     world.cluster.crash(FOLLOWER);
     world.work_until("the volume is written again", |world| written(world, WITNESS));
-    world.cluster.start(FOLLOWER);
-    world.cluster.await_recovery();
+    world.cluster.recover(FOLLOWER);
     let mut has_discarded: bool = false;
     world.work_until("the replica catches up", |world| {
         let (own, leader): (GroupStatus, GroupStatus) = (world.status(FOLLOWER), world.status(LEADER));

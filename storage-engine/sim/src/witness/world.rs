@@ -87,9 +87,7 @@ impl World {
     /// Destroys a node. The others must then serve every acknowledged write.
     pub(super) fn destroy_and_verify(&mut self, victim: usize) {
         self.say(format_args!("n{victim} is destroyed"));
-        if self.cluster.nodes[victim].is_running() {
-            self.cluster.crash(victim);
-        }
+        self.cluster.crash_if_running(victim);
         self.load.drop_crashed(&self.cluster);
         self.heal_except(Some(victim));
         self.cluster.await_recovery();

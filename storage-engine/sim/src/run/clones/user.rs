@@ -11,7 +11,7 @@ use cairn_core::map;
 use cairn_history::content::{self, SECTOR};
 use cairn_history::rng::Rng;
 
-use crate::cluster::{Cluster, SECOND, read_bytes};
+use crate::cluster::{Cluster, SECOND, ops, read_bytes};
 
 use super::super::ScenarioRun;
 use super::super::asking::ANSWERS_WITHIN;
@@ -124,14 +124,7 @@ impl ScenarioRun<'_> {
             (What::Zero, BlockOp::Trim { offset, length })
         } else {
             let no_hole = dice < 96;
-            (
-                What::Zero,
-                BlockOp::WriteZeroes {
-                    offset,
-                    length,
-                    no_hole,
-                },
-            )
+            (What::Zero, ops::write_zeroes(offset, length, no_hole))
         };
         self.cluster.trace.say(
             self.cluster.now,
@@ -271,11 +264,9 @@ impl ScenarioRun<'_> {
             let what = format!("clone {} at rest (snapshot {snapshot:?})", clone.spec.group);
             for first in (0..blocks).step_by(usize::try_from(READ_BLOCKS).unwrap()) {
                 let length = READ_BLOCKS.min(blocks - first) * BLOCK_BYTES;
-                let read = BlockOp::Read {
-                    offset: first * BLOCK_BYTES,
-                    length: u32::try_from(length).unwrap(),
-                };
-                let bytes = read_bytes(self.cluster.call(node, device, read));
+                let bytes = self
+                    .cluster
+                    .read(node, device, first * BLOCK_BYTES, u32::try_from(length).unwrap());
                 let history = &mut self.users[volume].load.history;
                 model.check(&what, first, &bytes, history, &mut kept.cut);
             }

@@ -12,7 +12,7 @@ use super::super::ScenarioRun;
 use super::super::agenda::Act;
 use super::super::asking::{ANSWERS_WITHIN, GivenCommand};
 use super::store::Store;
-use crate::cluster::{MILLISECOND, disk_id, node_id};
+use crate::cluster::{MILLISECOND, commands, disk_id, node_id};
 
 const META: GroupId = GroupId::META;
 /// How long after everything has healed a member must be replaced.
@@ -116,10 +116,7 @@ impl ScenarioRun<'_> {
                 spec: upkeep.created.clone(),
                 replica,
             },
-            Command::ChangeMembers {
-                group: META,
-                change: MemberChange::AddLearner(new),
-            },
+            commands::change_members(META, MemberChange::AddLearner(new)),
             Command::SwapMember {
                 group: META,
                 promote: replica,
