@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply, Tag};
+use cairn_api::block::{BlockOp, Tag};
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_core::event::{Command, DeviceId, GroupSpec};
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops, read_bytes};
 use cairn_sim::disk::timing::DiskCaps;
 
+use crate::common::VOLUME;
+
 const MIB: u64 = 1 << 20;
-const VOLUME: GroupId = GroupId(2);
 const VOLUME_BYTES: u64 = 16 * MIB;
 const SNAPSHOT: SnapshotId = SnapshotId(1);
 /// What a backup asks for at once, and how many of those it has in flight.
@@ -34,8 +35,7 @@ fn small_offset(number: u64) -> u64 {
 }
 
 fn write(number: u64) -> BlockOp {
-    let (offset, data): (u64, Bytes) = (small_offset(number), vec![0xFF; 4096].into());
-    BlockOp::Write { offset, data }
+    ops::write(small_offset(number), vec![0xFF; 4096])
 }
 
 fn read(number: u64) -> BlockOp {
@@ -130,15 +130,10 @@ impl Scene {
             },
             ..setup.clone()
         });
-        let spec: GroupSpec = cluster.spec_on(VOLUME, VOLUME_BYTES / 4096, &[0, 1, 2][..replicas]);
-        cluster.create(&spec);
+        let spec = cluster.create_group_on(VOLUME, VOLUME_BYTES / 4096, &[0, 1, 2][..replicas]);
         let device: DeviceId = cluster.open(0, &spec);
         for number in 0..VOLUME_BYTES / PIECE {
-            let (offset, data): (u64, Bytes) = (number * PIECE, vec![number as u8; PIECE as usize].into());
-            assert_eq!(
-                cluster.call(0, device, BlockOp::Write { offset, data }),
-                Ok(BlockReply::Done)
-            );
+            cluster.write(0, device, number * PIECE, vec![number as u8; PIECE as usize]);
         }
         let (group, snapshot): (GroupId, SnapshotId) = (VOLUME, SNAPSHOT);
         cluster.command(0, Command::CreateSnapshot { group, snapshot }).unwrap();
@@ -292,9 +287,7 @@ fn a_leader_that_was_silent_is_asked_again_at_once_if_the_followers_refuse() {
     let mut scene: Scene = Scene::new(55, 3);
     for node in [1, 2] {
         scene.cluster.run(Duration::from_secs(1));
-        scene.cluster.crash(node);
-        scene.cluster.start(node);
-        scene.cluster.await_recovery();
+        scene.cluster.restart(node);
     }
     let mut backup: User = scene.backup(3);
     scene.run(&mut [&mut backup], SECOND);
@@ -320,7 +313,7 @@ fn a_deleted_snapshot_is_an_error_and_a_closed_device_leaves_nothing_behind() {
         .command(0, Command::DeleteSnapshot { group, snapshot })
         .unwrap();
     scene.cluster.run(Duration::from_secs(1));
-    assert!(!scene.cluster.nodes[3].core.as_ref().unwrap().holds_volumes());
+    assert!(!scene.cluster.nodes[3].running_core().holds_volumes());
     let device: DeviceId = scene.backup(3).device;
     let refusal: String = scene.cluster.call(3, device, piece(0)).unwrap_err().to_string();
     assert!(refusal.contains("there is no snapshot"), "{refusal}");

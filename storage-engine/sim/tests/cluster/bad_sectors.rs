@@ -8,7 +8,7 @@ use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{Command, CommandReply, DamageCounts, DeviceId, GroupSpec, ScrubReport, ScrubRequest};
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, read_bytes};
+use cairn_sim::cluster::Cluster;
 
 use crate::lost_blocks::{is_readable, on_small_disks, place, run_pass, scrub, sole_replica, write};
 
@@ -31,15 +31,14 @@ fn spoil_twenty_segments(cluster: &mut Cluster) {
 
 /// Starts the node, whose first block must be readable.
 fn restart(cluster: &mut Cluster, spec: &GroupSpec) -> DeviceId {
-    cluster.start(0);
-    cluster.await_recovery();
+    cluster.recover(0);
     assert_eq!(cluster.nodes[0].failure, None);
     let device: DeviceId = cluster.open(0, spec);
     assert!(is_readable(cluster, device, 0));
     device
 }
 
-fn overwrite(cluster: &mut Cluster, device: DeviceId, blocks: u64) {
+pub fn overwrite(cluster: &mut Cluster, device: DeviceId, blocks: u64) {
     (0..blocks)
         .step_by(256)
         .for_each(|first| write(cluster, device, first..first + 256));
@@ -159,9 +158,7 @@ fn a_periodic_pass_scans_the_surface_only_after_a_bad_sector() {
 
     let live: u64 = place(&cluster, 1);
     cluster.nodes[0].config.limits.scrub.every = Duration::from_secs(100);
-    cluster.crash(0);
-    cluster.start(0);
-    cluster.await_recovery();
+    cluster.restart(0);
     cluster.nodes[0].disk.spoil(live);
     let surface: u64 = u64::from(geometry.segment_count) * geometry.segment_blocks();
     for blocks in [8, 8 + surface, 8] {
@@ -271,7 +268,7 @@ fn crashes_in_any_state_of_a_quarantine_lose_nothing() {
         }
         for (offset, fill) in (0..).step_by(PIECE_BYTES as usize).zip(fills) {
             let length: u32 = PIECE_BYTES;
-            let data: Bytes = read_bytes(cluster.call(0, device, BlockOp::Read { offset, length }));
+            let data: Bytes = cluster.read(0, device, offset, length);
             assert!(data == vec![fill; length as usize], "seed {seed}, offset {offset}");
         }
     }
@@ -292,8 +289,7 @@ fn withholding_bad_segments() -> Cluster {
         cluster.space_of(0).dead < 20
     });
     assert!(is_lifted, "{}", cluster.describe_space());
-    let sole: GroupSpec = cluster.spec_on(GroupId(9), 8, &[0]);
-    cluster.create(&sole);
+    cluster.create_group_on(GroupId(9), 8, &[0]);
     cluster.command(0, Command::Scrub(scan)).unwrap();
     cluster.run(Duration::from_secs(400));
     assert!(cluster.space_of(0).dead >= 10, "{}", cluster.describe_space());
@@ -306,8 +302,7 @@ fn a_start_remembers_the_bad_segments_that_were_withheld() {
     cluster.crash(0);
     // The start itself must not meet one.
     cluster.nodes[0].disk.clear_unreadable();
-    cluster.start(0);
-    cluster.await_recovery();
+    cluster.recover(0);
     spoil_twenty_segments(&mut cluster);
     cluster.run(Duration::from_secs(20));
     assert!(cluster.space_of(0).dead >= 8, "{}", cluster.describe_space());

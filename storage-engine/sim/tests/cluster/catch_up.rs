@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use cairn_api::ids::GroupId;
-
 use cairn_sim::cluster::{Cluster, SECOND, Setup};
-use cairn_sim::workload::Workload;
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, leader_and_follower, with_load};
 
 fn setup(seed: u64) -> Setup {
     let mut setup = Setup {
@@ -21,15 +18,11 @@ fn setup(seed: u64) -> Setup {
 }
 
 fn run(seed: u64, away: impl Fn(&mut Cluster, usize), back: impl Fn(&mut Cluster, usize)) {
-    let mut cluster = Cluster::new(setup(seed));
-    let spec = cluster.spec(VOLUME, 2000, 3);
-    cluster.create(&spec);
-    let mut load = Workload::new(spec.clone(), seed);
+    let (mut cluster, mut load) = with_load(setup(seed), 2000, 3);
     load.mix.write = 60;
     load.open(&mut cluster, 0);
     load.run(&mut cluster, SECOND);
-    let leader = cluster.leader(VOLUME).unwrap();
-    let follower = (0..3).find(|node| *node != leader && *node != 0).unwrap();
+    let (leader, follower) = leader_and_follower(&cluster);
     away(&mut cluster, follower);
     load.run(&mut cluster, 5 * SECOND);
     let behind = cluster.status(leader, VOLUME).last.get();
@@ -37,7 +30,7 @@ fn run(seed: u64, away: impl Fn(&mut Cluster, usize), back: impl Fn(&mut Cluster
     back(&mut cluster, follower);
     load.run(&mut cluster, SECOND);
     load.drain(&mut cluster, 20 * SECOND);
-    cluster.quiesce(&spec);
+    cluster.quiesce(&load.spec);
     // The one that caught up must be good enough to lead.
     let leader = cluster.leader(VOLUME).unwrap();
     let third = (0..3).find(|node| *node != leader && *node != follower).unwrap();
@@ -45,9 +38,7 @@ fn run(seed: u64, away: impl Fn(&mut Cluster, usize), back: impl Fn(&mut Cluster
         cluster.crash(leader);
         load.drop_crashed(&cluster);
         cluster.run(Duration::from_secs(6));
-        if load.clients.is_empty() {
-            load.open(&mut cluster, follower);
-        }
+        load.ensure_client(&mut cluster, follower);
     }
     load.run(&mut cluster, 2 * SECOND);
     load.drain(&mut cluster, 20 * SECOND);
@@ -92,10 +83,7 @@ fn a_leader_that_was_restarted_serves_old_entries_too() {
             cluster.await_recovery();
             cluster.start(node);
         };
-        let mut cluster = Cluster::new(setup(seed));
-        let spec = cluster.spec(VOLUME, 2000, 3);
-        cluster.create(&spec);
-        let mut load = Workload::new(spec.clone(), seed);
+        let (mut cluster, mut load) = with_load(setup(seed), 2000, 3);
         load.open(&mut cluster, 0);
         load.run(&mut cluster, SECOND);
         cluster.crash(2);
@@ -104,23 +92,17 @@ fn a_leader_that_was_restarted_serves_old_entries_too() {
         load.drop_crashed(&cluster);
         load.open(&mut cluster, 1);
         load.run(&mut cluster, 2 * SECOND);
-        load.drain(&mut cluster, 20 * SECOND);
-        load.verify_all(&mut cluster, 0);
-        cluster.quiesce(&spec);
+        load.drain_and_verify(&mut cluster, 20 * SECOND);
     }
 }
 
 #[test]
 fn the_queue_to_a_stopped_follower_is_bounded() {
-    let mut cluster = Cluster::new(setup(440));
-    let spec = cluster.spec(VOLUME, 2000, 3);
-    cluster.create(&spec);
-    let mut load = Workload::new(spec, 440);
+    let (mut cluster, mut load) = with_load(setup(440), 2000, 3);
     load.mix.write = 80;
     load.open(&mut cluster, 0);
     load.run(&mut cluster, SECOND);
-    let leader = cluster.leader(VOLUME).unwrap();
-    let follower = (0..3).find(|node| *node != leader && *node != 0).unwrap();
+    let (leader, follower) = leader_and_follower(&cluster);
     cluster.pause(follower, 3600 * SECOND);
     let bound = cluster.setup.limits.link_bytes_max + (4 << 20);
     for _ in 0..50 {

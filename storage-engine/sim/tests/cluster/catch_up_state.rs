@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
-use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
+use cairn_api::block::BlockOp;
+use cairn_api::ids::{ReplicaId, SnapshotId};
 use cairn_core::SNAPSHOTS_MAX;
-use cairn_core::event::{Command, DeviceId, Member, MemberChange};
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, disk_id, node_id, read_bytes};
+use cairn_core::event::{Command, DeviceId, MemberChange};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, member, read_bytes};
 use cairn_sim::workload::Workload;
 
 use super::members::Scene;
-
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, leader_and_follower, with_device, with_volume};
 
 fn setup(seed: u64) -> Setup {
     let mut setup = Setup {
@@ -37,17 +36,14 @@ impl Stage {
     /// A volume of three replicas under load, and one of its followers, on whose node is no client.
     fn new(setup: Setup, blocks: u64) -> Self {
         let seed = setup.seed;
-        let mut cluster = Cluster::new(setup);
-        let spec = cluster.spec(VOLUME, blocks, 3);
-        cluster.create(&spec);
+        let (mut cluster, spec) = with_volume(setup, blocks, 3);
         let mut load = Workload::new(spec.clone(), seed);
         load.mix.write = 50;
         load.mix.trim = 10;
         load.mix.zero = 5;
         load.open(&mut cluster, 0);
         load.run(&mut cluster, SECOND);
-        let leader = cluster.leader(VOLUME).unwrap();
-        let follower = (0..3).find(|node| *node != leader && *node != 0).unwrap();
+        let (leader, follower) = leader_and_follower(&cluster);
         Self {
             cluster,
             load,
@@ -98,9 +94,7 @@ impl Stage {
     /// The load ends; the replicas are equal, and what was acknowledged can be read, also at the follower if it leads.
     fn verify(mut self) {
         self.load.drop_crashed(&self.cluster);
-        if self.load.clients.is_empty() {
-            self.load.open(&mut self.cluster, 0);
-        }
+        self.load.ensure_client(&mut self.cluster, 0);
         self.load.drain(&mut self.cluster, 30 * SECOND);
         self.load.verify_all(&mut self.cluster, 0);
         let spec = self.spec.clone();
@@ -159,10 +153,7 @@ fn the_mark_is_dropped_when_nobody_needs_it() {
 
 #[test]
 fn only_what_changed_is_sent() {
-    let mut cluster = Cluster::new(setup(706));
-    let spec = cluster.spec(VOLUME, 20_000, 3);
-    cluster.create(&spec);
-    let device = cluster.open(0, &spec);
+    let (mut cluster, spec, device) = with_device(setup(706), 20_000, 3);
     let write = |cluster: &mut Cluster, block: u64, blocks: usize, value: u8| {
         let (offset, data) = (block * 4096, vec![value; blocks << 12].into());
         let reply = cluster.call(0, device, BlockOp::Write { offset, data });
@@ -200,14 +191,8 @@ fn snapshots_are_part_of_the_state() {
             stage.load.run(&mut stage.cluster, 300 * MILLISECOND);
         };
         let group = VOLUME;
-        let create = |id: u64| Command::CreateSnapshot {
-            group,
-            snapshot: SnapshotId(id),
-        };
-        let delete = |id: u64| Command::DeleteSnapshot {
-            group,
-            snapshot: SnapshotId(id),
-        };
+        let create = |id: u64| commands::create_snapshot(group, SnapshotId(id));
+        let delete = |id: u64| commands::delete_snapshot(group, SnapshotId(id));
         (1..4).for_each(|id| ask(&mut stage, create(id)));
         stage.leave_behind();
         (4..6).for_each(|id| ask(&mut stage, create(id)));
@@ -241,7 +226,7 @@ fn a_snapshot_that_was_deleted_during_the_transfer_is_never_read_incomplete() {
     stage.load.drain(&mut stage.cluster, 10 * SECOND);
     let (offset, length): (u64, u32) = (1700 * 4096, 1 << 20);
     let device: DeviceId = stage.cluster.open_as(leader, &stage.spec, 2000, Some(snapshot));
-    let whole: Bytes = read_bytes(stage.cluster.call(leader, device, BlockOp::Read { offset, length }));
+    let whole: Bytes = stage.cluster.read(leader, device, offset, length);
     stage.cluster.start(follower);
     stage.await_receiving();
     let cluster: &mut Cluster = &mut stage.cluster;
@@ -276,29 +261,18 @@ fn a_thousand_snapshots_of_one_block_are_part_of_the_state() {
     let (leader, cluster) = (stage.leader, &mut stage.cluster);
     let device = cluster.open(leader, &spec);
     let write = |cluster: &mut Cluster, number: u64| {
-        let data = Bytes::from(number.to_le_bytes().repeat(512));
-        let reply = cluster.call(leader, device, BlockOp::Write { offset: 8192, data });
-        assert_eq!(reply, Ok(BlockReply::Done));
+        cluster.write(leader, device, 8192, number.to_le_bytes().repeat(512));
     };
     let most = u64::try_from(SNAPSHOTS_MAX + 1).unwrap();
     assert!(most > 1000);
     for number in 1..=most {
         write(cluster, number);
         let snapshot = SnapshotId(number);
-        let reply = cluster.command(
-            leader,
-            Command::CreateSnapshot {
-                group: VOLUME,
-                snapshot,
-            },
-        );
+        let reply = cluster.command(leader, commands::create_snapshot(VOLUME, snapshot));
         assert!(reply.is_ok(), "{number}: {reply:?}");
     }
     write(cluster, most + 1);
-    let more = Command::CreateSnapshot {
-        group: VOLUME,
-        snapshot: SnapshotId(most + 1),
-    };
+    let more = commands::create_snapshot(VOLUME, SnapshotId(most + 1));
     let refused = cluster.command(leader, more).unwrap_err().to_string();
     assert!(refused.contains("the most there can be"), "{refused}");
     cluster.start(stage.follower);
@@ -311,8 +285,7 @@ fn a_thousand_snapshots_of_one_block_are_part_of_the_state() {
     for number in [1, 2, 500, 999, most] {
         let size_blocks = spec.size_blocks;
         let device = cluster.open_as(stage.follower, &spec, size_blocks, Some(SnapshotId(number)));
-        let (offset, length) = (8192, 4096);
-        let bytes = read_bytes(cluster.call(stage.follower, device, BlockOp::Read { offset, length }));
+        let bytes = cluster.read(stage.follower, device, 8192, 4096);
         assert_eq!(bytes[..8], number.to_le_bytes(), "snapshot {number}");
     }
 }
@@ -328,13 +301,10 @@ fn the_only_other_voter_is_given_the_state() {
             .unwrap();
         stage.cluster.crash(third);
         stage.load.drop_crashed(&stage.cluster);
-        if stage.load.clients.is_empty() {
-            stage.load.open(&mut stage.cluster, stage.leader);
-        }
+        stage.load.ensure_client(&mut stage.cluster, stage.leader);
         stage.cluster.start(stage.follower);
         stage.await_caught_up();
-        stage.cluster.start(third);
-        stage.cluster.await_recovery();
+        stage.cluster.recover(third);
         stage.verify();
     }
 }
@@ -384,9 +354,7 @@ fn the_leader_dies_in_the_middle() {
         stage.cluster.crash(stage.leader);
         stage.load.drop_crashed(&stage.cluster);
         stage.cluster.run(Duration::from_secs(4));
-        if stage.load.clients.is_empty() {
-            stage.load.open(&mut stage.cluster, stage.follower);
-        }
+        stage.load.ensure_client(&mut stage.cluster, stage.follower);
         stage.await_caught_up();
         stage.cluster.start(stage.leader);
         stage.verify();
@@ -416,13 +384,10 @@ fn the_receiver_crashes_in_the_middle() {
 #[test]
 fn a_newcomer_is_given_the_state_instead_of_the_log() {
     for seed in 730..733 {
-        let setup = Setup {
-            nodes: 5,
-            ..setup(seed)
-        };
+        let setup = setup(seed).with_nodes(5);
         let mut scene = Scene::with(setup, 3);
         scene.load.run(&mut scene.cluster, 2 * SECOND);
-        let new = Member::data(ReplicaId(4), node_id(3), disk_id(3));
+        let new = member(3);
         scene.replace(2, new);
         assert!(scene.cluster.status(3, VOLUME).first.get() > 40);
         scene.change(MemberChange::Remove(ReplicaId(1)));

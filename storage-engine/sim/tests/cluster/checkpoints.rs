@@ -3,37 +3,29 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::block::BlockOp;
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec};
 use cairn_core::log::recovery::Row;
 use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor};
-use cairn_sim::cluster::{Cluster, SECOND, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, commands};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_device};
+
 const BLOCKS: u64 = 4096;
 
 /// One node with a volume that was written, and checkpoints of it, as many as asked for; it is stopped.
 fn stopped_after(checkpoints: usize) -> (Cluster, GroupSpec) {
-    let mut cluster = Cluster::new(Setup {
-        nodes: 1,
-        disk_bytes: 128 << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(31)
-    });
-    let spec = cluster.spec(VOLUME, BLOCKS, 1);
-    cluster.create(&spec);
-    let device = cluster.open(0, &spec);
+    let (mut cluster, spec, device) = with_device(Setup::new(31).with_nodes(1).with_small_disks(128), BLOCKS, 1);
     for round in 0..=checkpoints {
         for place in 0..64 {
             let data = Bytes::from(vec![round as u8 + 1; 16 * BLOCK_BYTES as usize]);
             let offset = place * 16 * BLOCK_BYTES;
-            let reply = cluster.call(0, device, BlockOp::Write { offset, data });
-            assert_eq!(reply, Ok(BlockReply::Done));
+            cluster.write(0, device, offset, data);
         }
         if round < checkpoints {
-            assert_eq!(cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
+            cluster.execute(0, Command::Checkpoint);
             cluster.run(Duration::from_secs(1));
         }
     }
@@ -48,8 +40,7 @@ fn a_start_does_not_read_the_free_space_of_an_old_disk() {
     let read_at_start = |rounds: usize| -> u64 {
         let (mut cluster, spec) = stopped_after(rounds);
         let before: u64 = cluster.nodes[0].disk.bytes_read;
-        cluster.start(0);
-        cluster.await_recovery();
+        cluster.recover(0);
         let bytes: u64 = cluster.nodes[0].disk.bytes_read - before;
         cluster.crash(0);
         assert_whole(&mut cluster, &spec, u8::try_from(rounds).unwrap() + 1);
@@ -66,8 +57,7 @@ fn a_start_does_not_read_the_free_space_of_an_old_disk() {
 fn an_anchor_that_lands_late_names_nothing_that_was_written_over() {
     for moment in 0..12 {
         let (mut cluster, spec) = stopped_after(1);
-        cluster.start(0);
-        cluster.await_recovery();
+        cluster.recover(0);
         cluster.start_command(0, Command::Checkpoint);
         let is_written = cluster.run_until(Duration::from_secs(1), |cluster| {
             let disk = &cluster.nodes[0].disk;
@@ -75,15 +65,10 @@ fn an_anchor_that_lands_late_names_nothing_that_was_written_over() {
         });
         assert!(is_written, "no anchor is written");
         cluster.nodes[0].disk.hold_back();
-        cluster.crash(0);
-        cluster.start(0);
-        cluster.await_recovery();
+        cluster.restart(0);
         cluster.nodes[0].disk.land();
         let device = cluster.open(0, &spec);
-        let data = Bytes::from(vec![3; BLOCK_BYTES as usize]);
-        let offset = (BLOCKS - 1) * BLOCK_BYTES;
-        let reply = cluster.call(0, device, BlockOp::Write { offset, data });
-        assert_eq!(reply, Ok(BlockReply::Done));
+        cluster.write(0, device, (BLOCKS - 1) * BLOCK_BYTES, vec![3; BLOCK_BYTES as usize]);
         cluster.start_command(0, Command::Checkpoint);
         cluster.run(Duration::from_micros(100 * moment));
         cluster.crash(0);
@@ -105,13 +90,10 @@ fn newest(cluster: &Cluster) -> usize {
 
 /// Starts the node: everything that was acknowledged is there.
 fn assert_whole(cluster: &mut Cluster, spec: &GroupSpec, value: u8) {
-    cluster.start(0);
-    cluster.await_recovery();
+    cluster.recover(0);
     let device = cluster.open(0, spec);
     for place in 0..64 {
-        let length = 16 * BLOCK_BYTES as u32;
-        let offset = place * 16 * BLOCK_BYTES;
-        let bytes = read_bytes(cluster.call(0, device, BlockOp::Read { offset, length }));
+        let bytes = cluster.read(0, device, place * 16 * BLOCK_BYTES, 16 * BLOCK_BYTES as u32);
         assert!(bytes.iter().all(|byte| *byte == value), "place {place}");
     }
 }
@@ -209,7 +191,7 @@ fn an_older_checkpoint_is_used_whole_or_not_at_all() {
 fn begin_segment(cluster: &mut Cluster, spec: &GroupSpec, takes: u64) -> (DeviceId, u64) {
     assert_whole(cluster, spec, 1);
     // The first checkpoint begins a segment of its own, whose header vouches, too.
-    assert_eq!(cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
+    cluster.execute(0, Command::Checkpoint);
     cluster.run(Duration::from_secs(1));
     let device: DeviceId = cluster.open(0, spec);
     let geometry = cluster.nodes[0].config.geometry;
@@ -234,12 +216,8 @@ fn a_checkpoint_vouches_for_a_segment_that_was_begun_before_it() {
         let (mut cluster, spec) = stopped_after(0);
         let (device, header) = begin_segment(&mut cluster, &spec, SECOND / 20);
         cluster.run(pause);
-        assert_eq!(cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
-        let data: Bytes = vec![9; BLOCK_BYTES as usize].into();
-        assert_eq!(
-            cluster.call(0, device, BlockOp::Write { offset: 0, data }),
-            Ok(BlockReply::Done)
-        );
+        cluster.execute(0, Command::Checkpoint);
+        cluster.write(0, device, 0, vec![9; BLOCK_BYTES as usize]);
         cluster.run(Duration::from_secs(1));
         cluster.crash(0);
         cluster.nodes[0].disk.rot(header);
@@ -253,7 +231,7 @@ fn a_checkpoint_vouches_for_a_segment_that_was_begun_before_it() {
 fn a_checkpoint_vouches_for_no_frame_that_is_under_way() {
     let (mut cluster, spec) = stopped_after(0);
     begin_segment(&mut cluster, &spec, SECOND / 20);
-    assert_eq!(cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
+    cluster.execute(0, Command::Checkpoint);
     cluster.run(Duration::from_millis(25));
     cluster.nodes[0].disk.hold_back();
     cluster.crash(0);
@@ -262,31 +240,19 @@ fn a_checkpoint_vouches_for_no_frame_that_is_under_way() {
 
 /// One node with a meta group, whose commands somebody applies.
 fn with_meta(seed: u64, disk_mib: u64) -> Cluster {
-    let mut cluster = Cluster::new(Setup {
-        nodes: 1,
-        disk_bytes: disk_mib << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(seed)
-    });
-    let meta = cluster.spec(GroupId::META, 0, 1);
-    cluster.create(&meta);
+    let mut cluster = Cluster::new(Setup::new(seed).with_nodes(1).with_small_disks(disk_mib));
+    cluster.create_group(GroupId::META, 0, 1);
     apply_from_the_first(&mut cluster, 0);
     cluster
 }
 
 fn apply_from_the_first(cluster: &mut Cluster, node: usize) {
-    let start = Command::StartApply {
-        group: GroupId::META,
-        applied: LogIndex(0),
-    };
-    assert_eq!(cluster.command(node, start), Ok(CommandReply::Done));
+    cluster.execute(node, commands::start_apply(LogIndex(0)));
 }
 
 /// The node loses power; it leads the meta group and a volume again, and applies all commands once more.
 fn restart_with_meta(cluster: &mut Cluster, volume: GroupId) {
-    cluster.crash(0);
-    cluster.start(0);
-    cluster.await_recovery();
+    cluster.restart(0);
     apply_from_the_first(cluster, 0);
     cluster.await_leader(GroupId::META, Duration::from_secs(10));
     cluster.await_leader(volume, Duration::from_secs(10));
@@ -304,17 +270,15 @@ fn commands_of_the_meta_group_outlive_checkpoints_and_restarts() {
             let reply = cluster.command(0, Command::Propose { group, data });
             assert!(matches!(reply, Ok(CommandReply::Committed(_))), "{reply:?}");
         }
-        let volume = cluster.spec(GroupId(2 + u64::from(round)), BLOCKS, 1);
-        cluster.create(&volume);
+        let volume = cluster.create_group(GroupId(2 + u64::from(round)), BLOCKS, 1);
         let device = cluster.open(0, &volume);
         for place in 0..256 {
             let data = Bytes::from(vec![round + 1; 16 * BLOCK_BYTES as usize]);
             let offset = place % 128 * 16 * BLOCK_BYTES;
-            let reply = cluster.call(0, device, BlockOp::Write { offset, data });
-            assert_eq!(reply, Ok(BlockReply::Done));
+            cluster.write(0, device, offset, data);
         }
         for _ in 0..3 {
-            assert_eq!(cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
+            cluster.execute(0, Command::Checkpoint);
             cluster.run(Duration::from_secs(1));
         }
         let before = cluster.status(0, GroupId::META);
@@ -327,8 +291,7 @@ fn commands_of_the_meta_group_outlive_checkpoints_and_restarts() {
 #[test]
 fn the_log_comes_round_to_where_commands_were() {
     let mut cluster = with_meta(33, 48);
-    let volume = cluster.spec(VOLUME, 512, 1);
-    cluster.create(&volume);
+    let volume = cluster.create_group(VOLUME, 512, 1);
     let mut device = cluster.open(0, &volume);
     let mut wanted = Vec::new();
     for round in 0..100_u8 {
@@ -340,8 +303,7 @@ fn the_log_comes_round_to_where_commands_were() {
         for place in 0..32 {
             let data = Bytes::from(vec![round; 16 * BLOCK_BYTES as usize]);
             let offset = place * 16 * BLOCK_BYTES;
-            let reply = cluster.call(0, device, BlockOp::Write { offset, data });
-            assert_eq!(reply, Ok(BlockReply::Done));
+            cluster.write(0, device, offset, data);
         }
         if round % 50 == 49 {
             restart_with_meta(&mut cluster, VOLUME);
@@ -356,25 +318,17 @@ fn the_log_comes_round_to_where_commands_were() {
 /// in are used again.
 #[test]
 fn commands_are_sent_from_where_they_were_moved_to() {
-    let mut setup = Setup {
-        disk_bytes: 64 << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(34)
-    };
+    let mut setup = Setup::new(34).with_small_disks(64);
     setup.limits.space.free_segments_low = Some(12);
     let mut cluster = Cluster::new(setup);
-    let meta = cluster.spec(GroupId::META, 0, 3);
-    cluster.create(&meta);
+    let meta = cluster.create_group(GroupId::META, 0, 3);
     let leader = cluster.leader(GroupId::META).unwrap();
     apply_from_the_first(&mut cluster, leader);
     let behind = (leader + 1) % 3;
-    let volume = cluster.spec_on(VOLUME, 8192, &[leader]);
-    cluster.create(&volume);
+    let volume = cluster.create_group_on(VOLUME, 8192, &[leader]);
     let device = cluster.open(leader, &volume);
     let write = |cluster: &mut Cluster, offset: u64| {
-        let data = Bytes::from(vec![1; 1 << 20]);
-        let reply = cluster.call(leader, device, BlockOp::Write { offset, data });
-        assert_eq!(reply, Ok(BlockReply::Done));
+        cluster.write(leader, device, offset, vec![1; 1 << 20]);
     };
     cluster.isolate(behind);
     let group = GroupId::META;

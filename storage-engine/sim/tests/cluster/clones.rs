@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_core::event::{Base, ChangesRequest, Command, CommandError, CommandReply, DeviceId, GroupSpec};
 use cairn_core::map::{Change, ChangeKind};
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
 
 const SOURCE: GroupId = GroupId(2);
 const CLONE: GroupId = GroupId(3);
@@ -44,8 +42,7 @@ impl World {
         setup.limits.flatten_rate = SLOWLY;
         tune(&mut setup);
         let mut cluster = Cluster::new(setup);
-        let spec = cluster.spec(SOURCE, BLOCKS, 3);
-        cluster.create(&spec);
+        let spec = cluster.create_group(SOURCE, BLOCKS, 3);
         let rng = Rng::new(seed);
         let mut world = Self { cluster, rng, last: 0 };
         let mut source = world.opened(spec, vec![0; BLOCKS as usize]);
@@ -68,11 +65,7 @@ impl World {
         let range = at as usize..(at + blocks) as usize;
         let op = if self.rng.below(4) == 0 {
             volume.blocks[range].fill(0);
-            BlockOp::WriteZeroes {
-                offset: at * BLOCK_BYTES,
-                length: blocks * BLOCK_BYTES,
-                no_hole: self.rng.below(3) == 0,
-            }
+            ops::write_zeroes(at * BLOCK_BYTES, blocks * BLOCK_BYTES, self.rng.below(3) == 0)
         } else {
             let mut data = Vec::new();
             for block in &mut volume.blocks[range] {
@@ -80,12 +73,9 @@ impl World {
                 *block = self.last;
                 data.extend(content(self.last));
             }
-            BlockOp::Write {
-                offset: at * BLOCK_BYTES,
-                data: Bytes::from(data),
-            }
+            ops::write(at * BLOCK_BYTES, data)
         };
-        assert_eq!(self.cluster.call(0, volume.device, op), Ok(BlockReply::Done));
+        self.cluster.perform(0, volume.device, op);
     }
 
     fn check(&mut self, volume: &Volume) {
@@ -94,11 +84,8 @@ impl World {
 
     fn check_as(&mut self, device: DeviceId, blocks: &[u64]) {
         for (at, expected) in (0..).step_by(180).zip(blocks.chunks(180)) {
-            let read = BlockOp::Read {
-                offset: at * BLOCK_BYTES,
-                length: (expected.len() as u64 * BLOCK_BYTES) as u32,
-            };
-            let found = read_bytes(self.cluster.call(0, device, read));
+            let length = (expected.len() as u64 * BLOCK_BYTES) as u32;
+            let found = self.cluster.read(0, device, at * BLOCK_BYTES, length);
             for (i, (found, expected)) in found.chunks(BLOCK_BYTES as usize).zip(expected).enumerate() {
                 let number = u64::from_le_bytes(found[..8].try_into().unwrap());
                 assert_eq!(
@@ -187,13 +174,7 @@ impl World {
     }
 
     fn restart(&mut self, volumes: &mut [&mut Volume]) {
-        for node in 0..3 {
-            self.cluster.crash(node);
-        }
-        for node in 0..3 {
-            self.cluster.start(node);
-        }
-        self.cluster.await_recovery();
+        self.cluster.restart_together(0..3);
         for volume in volumes {
             self.cluster.await_leader(volume.spec.group, Duration::from_secs(20));
             let size = volume.blocks.len() as u64;
@@ -221,8 +202,7 @@ fn a_clone_and_its_source_go_their_own_ways_and_the_clone_outlives_the_source() 
         world.check(&source);
         world.cluster.close(0, source.device);
         for node in 0..3 {
-            let dropped = world.cluster.command(node, Command::DropGroup(SOURCE));
-            assert_eq!(dropped, Ok(CommandReply::Done));
+            world.cluster.execute(node, Command::DropGroup(SOURCE));
         }
         world.check(&clone);
         world.restart(&mut [&mut clone]);
@@ -291,11 +271,8 @@ fn snapshots_of_a_clone_and_their_differences_are_exact_while_it_is_filled() {
     // Trims leave holes now, and they are told from what was filled.
     let id = SnapshotId(200);
     let at = clone.blocks.iter().position(|block| *block != 0).unwrap();
-    let trim = BlockOp::Trim {
-        offset: at as u64 * BLOCK_BYTES,
-        length: BLOCK_BYTES,
-    };
-    assert_eq!(world.cluster.call(0, clone.device, trim), Ok(BlockReply::Done));
+    let trim = ops::trim(at as u64 * BLOCK_BYTES, BLOCK_BYTES);
+    world.cluster.perform(0, clone.device, trim);
     world.snapshot(&clone, id);
     let (last, _) = taken.last().unwrap();
     assert_eq!(world.changes(CLONE, Some(*last), id), [(at as u64, ChangeKind::Zero)]);
@@ -393,8 +370,7 @@ fn a_replica_that_is_behind_the_log_is_given_the_state_of_a_clone() {
         if until_whole {
             world.await_whole(CLONE);
         }
-        world.cluster.start(away);
-        world.cluster.await_recovery();
+        world.cluster.recover(away);
         for _ in 0..10 {
             world.change(&mut clone);
         }
@@ -415,7 +391,7 @@ fn a_base_that_is_damaged_here_is_read_and_filled_from_its_other_replicas() {
     let (mut world, source) = World::new(61, |_| {});
     let clone = world.clone_of(&source, SNAPSHOT, CLONE, BLOCKS);
     let leader = world.cluster.await_leader(CLONE, Duration::from_secs(10));
-    let map = world.cluster.nodes[leader].core.as_ref().unwrap().map(SOURCE).unwrap();
+    let map = world.cluster.nodes[leader].block_map(SOURCE);
     let places: Vec<u64> = map.data().flat_map(|run| run.blocks().step_by(7)).collect();
     assert!(places.len() > 20, "nothing would be tested");
     for place in places {
@@ -463,10 +439,7 @@ fn a_clone_without_its_base_answers_nothing_until_the_base_is_there() {
     world.cluster.create(&spec);
     let clone = world.opened(spec, source.blocks.clone());
     let at = source.blocks.iter().position(|block| *block != 0).unwrap() as u64;
-    let read = BlockOp::Read {
-        offset: at * BLOCK_BYTES,
-        length: BLOCK_BYTES as u32,
-    };
+    let read = ops::read(at * BLOCK_BYTES, BLOCK_BYTES as u32);
     let tag = world.cluster.submit(0, clone.device, read);
     world.cluster.run(Duration::from_secs(5));
     assert!(world.cluster.take_reply(0, clone.device, tag).is_none());

@@ -9,6 +9,7 @@ use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::event::{Command, DamageCounts, DeviceId, ScrubRequest, SpaceStatus};
 use cairn_sim::cluster::{Cluster, SECOND};
 
+use crate::bad_sectors::overwrite;
 use crate::lost_blocks::{is_readable, on_small_disks, place, scrub, sole_replica, write};
 
 fn spoil_segments(cluster: &mut Cluster, segments: Range<u32>) {
@@ -110,7 +111,7 @@ fn overwrite_the_rest(cluster: &mut Cluster, device: DeviceId) -> Option<Result<
 /// The first block of each of so many MiB is unreadable.
 fn with_pinned_segments(mibs: usize) -> (Cluster, DeviceId) {
     let (mut cluster, _, device) = on_small_disks(1, PINNED_MIBS * 256);
-    pinning_blocks().for_each(|first| write(&mut cluster, device, first..first + 256));
+    overwrite(&mut cluster, device, PINNED_MIBS * 256);
     for lba in pinning_blocks().take(mibs) {
         let place: u64 = place(&cluster, lba);
         cluster.nodes[0].disk.spoil(place);
@@ -146,10 +147,7 @@ fn a_trim_of_unreadable_blocks_frees_a_disk_that_they_have_filled() {
     let (mut cluster, device) = filled_by_pinned_segments();
     for lba in pinning_blocks() {
         let (offset, length): (u64, u64) = (lba * BLOCK_BYTES, BLOCK_BYTES);
-        assert_eq!(
-            cluster.call(0, device, BlockOp::Trim { offset, length }),
-            Ok(BlockReply::Done)
-        );
+        cluster.perform(0, device, BlockOp::Trim { offset, length });
     }
     cluster.run(Duration::from_secs(20));
     assert_eq!(overwrite_the_rest(&mut cluster, device), None);
@@ -189,12 +187,7 @@ fn a_segment_with_one_known_bad_sector_is_wholly_readable_once_it_is_free() {
     const BLOCKS: u64 = 2048;
     let (mut cluster, _, device) = on_small_disks(1, BLOCKS);
     cluster.command(0, Command::Scrub(ScrubRequest::Stop)).unwrap();
-    let overwrite = |cluster: &mut Cluster| {
-        (0..BLOCKS)
-            .step_by(256)
-            .for_each(|first| write(cluster, device, first..first + 256));
-    };
-    overwrite(&mut cluster);
+    overwrite(&mut cluster, device, BLOCKS);
     let geometry = cluster.nodes[0].config.geometry;
     let segment: u32 = geometry.segment_of(place(&cluster, 1024)).unwrap();
     spoil_segments(&mut cluster, segment..segment + 1);
@@ -207,7 +200,7 @@ fn a_segment_with_one_known_bad_sector_is_wholly_readable_once_it_is_free() {
             .count()
     };
     // The log has not come round to it by then.
-    (0..3).for_each(|_| overwrite(&mut cluster));
+    (0..3).for_each(|_| overwrite(&mut cluster, device, BLOCKS));
     assert_eq!(readable(&cluster), 512);
 }
 
@@ -279,7 +272,7 @@ fn blocks_that_come_back_long_after_the_rest_of_the_drive_are_kept() {
 #[test]
 fn wholly_unreadable_segments_are_kept_until_they_come_back() {
     let (mut cluster, spec, device) = on_small_disks(1, PINNED_MIBS * 256);
-    pinning_blocks().for_each(|first| write(&mut cluster, device, first..first + 256));
+    overwrite(&mut cluster, device, PINNED_MIBS * 256);
     spoil_segments(&mut cluster, 2..16);
     cluster.nodes[0].disk.is_out_of_spares = true;
     for pause_s in [3700, 0] {
@@ -289,9 +282,7 @@ fn wholly_unreadable_segments_are_kept_until_they_come_back() {
     cluster.nodes[0].disk.clear_unreadable();
     cluster.run(Duration::from_secs(20));
     assert_eq!(overwrite_the_rest(&mut cluster, device), None);
-    cluster.crash(0);
-    cluster.start(0);
-    cluster.await_recovery();
+    cluster.restart(0);
     assert_eq!(cluster.nodes[0].failure, None);
     let device: DeviceId = cluster.open(0, &spec);
     assert!(pinning_blocks().all(|lba| is_readable(&mut cluster, device, lba)));

@@ -12,19 +12,17 @@ use cairn_core::event::{
 };
 use cairn_format::entry::EntryHeader;
 use cairn_format::peer::{PeerEntry, PeerMessage, RaftKind, RaftMessage};
-use cairn_sim::cluster::{Cluster, SECOND, Setup, disk_id, node_id, read_bytes};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, disk_id, node_id, ops, read_bytes};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_device};
+
 /// More than one round takes.
 const LEAVES: u64 = 300;
 const LEAF_BYTES: u64 = 2 << 20;
 /// The leaf in which replicas come to differ.
 const LEAF: u64 = 290;
 /// Reads the block in which they do.
-const DISPUTED: BlockOp = BlockOp::Read {
-    offset: LEAF * LEAF_BYTES + 4096,
-    length: 4096,
-};
+const DISPUTED: BlockOp = ops::read(LEAF * LEAF_BYTES + 4096, 4096);
 const A_WHILE: Duration = Duration::from_secs(3);
 
 /// A volume that is led and used on node 0, with a block in each leaf.
@@ -43,10 +41,7 @@ impl Scene {
         };
         // So that leaves are evicted.
         setup.limits.map_bytes_max = 32 << 10;
-        let mut cluster = Cluster::new(setup);
-        let spec = cluster.spec(VOLUME, LEAVES * 512, members);
-        cluster.create(&spec);
-        let device = cluster.open(0, &spec);
+        let (cluster, spec, device) = with_device(setup, LEAVES * 512, members);
         let mut scene = Self { cluster, spec, device };
         (0..LEAVES).for_each(|leaf| scene.write(leaf * LEAF_BYTES));
         assert_eq!(scene.cluster.leader(VOLUME), Some(0));
@@ -62,8 +57,7 @@ impl Scene {
 
     fn restart(&mut self, node: usize) {
         self.cluster.kill(node);
-        self.cluster.start(node);
-        self.cluster.await_recovery();
+        self.cluster.recover(node);
         self.cluster.run(A_WHILE);
     }
 
@@ -267,8 +261,7 @@ fn a_former_leader_that_has_lost_its_running_digest_serves_alone() {
         let mut scene = Scene::with_unnoticed_difference(70 + seed);
         scene.cluster.kill(0);
         scene.cluster.run(2 * A_WHILE);
-        scene.cluster.start(0);
-        scene.cluster.await_recovery();
+        scene.cluster.recover(0);
         let device = scene.cluster.open(3, &scene.spec);
         let read = scene.cluster.call_within(3, device, DISPUTED, 5 * A_WHILE);
         assert!(read_bytes(read.unwrap()) == vec![7; 4096], "seed {seed}");
@@ -286,8 +279,7 @@ fn a_write_that_only_a_replica_set_aside_still_has_reaches_the_version_in_use() 
     let (offset, length) = (8192, 4096);
     scene.write(offset);
     scene.cluster.crash(0);
-    scene.cluster.start(1);
-    scene.cluster.await_recovery();
+    scene.cluster.recover(1);
     scene.record_difference(&[1]);
     let device = scene.cluster.open(3, &scene.spec);
     for op in [BlockOp::Read { offset, length }, DISPUTED] {

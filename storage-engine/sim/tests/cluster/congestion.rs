@@ -87,23 +87,13 @@ fn a_remote_gateway_sends_each_write_once() {
 
 #[test]
 fn a_remote_gateway_is_sent_each_read_once() {
-    transfer(
-        capped(1, &[3]),
-        Pattern {
-            is_read: true,
-            ..Pattern::writes(2 * MIB, 3)
-        },
-        1,
-    );
+    transfer(capped(1, &[3]), Pattern::writes(2 * MIB, 3).reading(), 1);
 }
 
 #[test]
 fn replies_that_a_one_way_break_has_lost_are_asked_for_again_despite_congestion() {
     let mut world: World = capped(6, &[3, 3]);
-    let reads: Pattern = Pattern {
-        is_read: true,
-        ..Pattern::writes(MIB, 1)
-    };
+    let reads: Pattern = Pattern::writes(MIB, 1).reading();
     // The second volume keeps the gateway's own link congested.
     world.start(1..2, Pattern::writes(MIB, 1), u64::MAX);
     world.run(3 * SECOND);
@@ -135,14 +125,7 @@ fn a_read_without_a_lease_ends_beside_a_writer() {
     let mut world: World = capped(4, &[0]);
     world.start(0..1, Pattern::writes(MIB, 4), u64::MAX);
     world.run(3 * SECOND);
-    world.start(
-        1..2,
-        Pattern {
-            is_read: true,
-            ..Pattern::DATABASE
-        },
-        1,
-    );
+    world.start(1..2, Pattern::DATABASE.reading(), 1);
     world.run_until("the read ends", |world| !world.take_latencies(1).is_empty());
     assert_eq!(world.needless_elections(), 0);
 }
@@ -159,9 +142,7 @@ fn a_leader_that_fails_within_a_frame_is_replaced_in_time() {
         fault(&mut world.cluster, 0);
         let has_lease = |world: &World, node: usize| {
             world.cluster.nodes[node]
-                .core
-                .as_ref()
-                .unwrap()
+                .running_core()
                 .lease(group)
                 .unwrap()
                 .until

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
 use cairn_core::event::{Command, CommandError, CommandReply, GroupSpec, MemberChange};
-use cairn_sim::cluster::{Cluster, Setup};
+use cairn_sim::cluster::{Cluster, Setup, commands};
 
 use crate::members::newcomer;
 
@@ -12,14 +12,8 @@ const META: GroupId = GroupId::META;
 
 /// Node 0 leads three replicas on disks of 48 MiB, and a fourth node has none.
 fn cluster() -> (Cluster, GroupSpec) {
-    let mut cluster: Cluster = Cluster::new(Setup {
-        nodes: 4,
-        disk_bytes: 48 << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(51)
-    });
-    let spec: GroupSpec = cluster.spec(META, 0, 3);
-    cluster.create(&spec);
+    let mut cluster: Cluster = Cluster::new(Setup::new(51).with_nodes(4).with_small_disks(48));
+    let spec = cluster.create_group(META, 0, 3);
     assert_eq!(replay(&mut cluster, 0), (None, 0));
     (cluster, spec)
 }
@@ -27,16 +21,7 @@ fn cluster() -> (Cluster, GroupSpec) {
 /// What a node hands to an empty store: the end of the gap, and how many commands.
 fn replay(cluster: &mut Cluster, node: usize) -> (Option<LogIndex>, usize) {
     cluster.run(Duration::from_secs(4));
-    assert_eq!(
-        cluster.command(
-            node,
-            Command::StartApply {
-                group: META,
-                applied: LogIndex(0)
-            }
-        ),
-        Ok(CommandReply::Done)
-    );
+    cluster.execute(node, commands::start_apply(LogIndex(0)));
     cluster.run(Duration::from_secs(1));
     (
         cluster.nodes[node].skipped.get(&0).copied(),
@@ -46,10 +31,7 @@ fn replay(cluster: &mut Cluster, node: usize) -> (Option<LogIndex>, usize) {
 
 /// Commits so many commands of 256 KiB; gives the last.
 fn propose(cluster: &mut Cluster, count: usize) -> LogIndex {
-    let command = Command::Propose {
-        group: META,
-        data: vec![7; 256 << 10].into(),
-    };
+    let command = commands::propose(vec![7; 256 << 10]);
     for _ in 0..count {
         cluster.command(0, command.clone()).unwrap();
         cluster.run(Duration::from_millis(200));
@@ -68,13 +50,6 @@ fn cut(cluster: &mut Cluster, node: usize, behind: LogIndex) -> Result<CommandRe
     )
 }
 
-fn live_blocks(cluster: &mut Cluster, node: usize) -> u64 {
-    let Ok(CommandReply::Space(space)) = cluster.command(node, Command::Space) else {
-        panic!("no space is told")
-    };
-    space.live_blocks
-}
-
 #[test]
 fn a_log_that_is_cut_takes_more_commands_than_its_disks_hold() {
     let (mut cluster, _) = cluster();
@@ -84,7 +59,7 @@ fn a_log_that_is_cut_takes_more_commands_than_its_disks_hold() {
         let behind: LogIndex = std::mem::replace(&mut last, propose(&mut cluster, 36));
         for node in 0..3 {
             assert_eq!(cut(&mut cluster, node, behind), Ok(CommandReply::Done));
-            assert!(live_blocks(&mut cluster, node) <= 36 * 64, "round {round}");
+            assert!(cluster.space_of(node).live_blocks <= 36 * 64, "round {round}");
         }
         cluster.run(Duration::from_secs(1));
         cluster.crash(1);
@@ -99,7 +74,7 @@ fn who_was_away_or_came_later_begins_at_the_cut_whenever_the_power_fails() {
         let (mut cluster, spec) = cluster();
         propose(&mut cluster, 40);
         assert!(
-            live_blocks(&mut cluster, 2) > 0,
+            cluster.space_of(2).live_blocks > 0,
             "entries are kept in front of the disk's log"
         );
         cluster.crash(2);
@@ -121,7 +96,7 @@ fn who_was_away_or_came_later_begins_at_the_cut_whenever_the_power_fails() {
             cluster.crash(node);
             cluster.start(node);
             assert_eq!(replay(&mut cluster, node), (Some(behind), 3), "moment {moment}");
-            assert_eq!(live_blocks(&mut cluster, node), 0);
+            assert_eq!(cluster.space_of(node).live_blocks, 0);
             assert_eq!(
                 cluster.status(node, META).membership,
                 cluster.status(0, META).membership

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, GroupStatus, ScrubRequest};
 use cairn_format::frame;
-use cairn_sim::cluster::{Cluster, Setup, checksums_of, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, checksums_of, ops};
 
 const HARMED: GroupId = GroupId(2);
 const OTHER: GroupId = GroupId(3);
@@ -22,11 +21,7 @@ fn data(number: u64) -> Bytes {
 fn write(cluster: &mut Cluster, node: usize, spec: &GroupSpec) {
     let device: DeviceId = cluster.open(node, spec);
     for leaf in 0..8 {
-        let write: BlockOp = BlockOp::Write {
-            offset: leaf << 21,
-            data: data(leaf),
-        };
-        assert_eq!(cluster.call(node, device, write), Ok(BlockReply::Done));
+        cluster.write(node, device, leaf << 21, data(leaf));
     }
     cluster.close(node, device);
     cluster.run(Duration::from_secs(1));
@@ -35,33 +30,23 @@ fn write(cluster: &mut Cluster, node: usize, spec: &GroupSpec) {
 fn check(cluster: &mut Cluster, node: usize, spec: &GroupSpec) {
     let device: DeviceId = cluster.open(node, spec);
     for leaf in 0..8 {
-        let read: BlockOp = BlockOp::Read {
-            offset: leaf << 21,
-            length: BLOCK_SIZE,
-        };
-        assert_eq!(read_bytes(cluster.call(node, device, read)), data(leaf));
+        assert_eq!(cluster.read(node, device, leaf << 21, BLOCK_SIZE), data(leaf));
     }
     cluster.close(node, device);
 }
 
 fn two_volumes(replicas: usize) -> (Cluster, GroupSpec, GroupSpec) {
-    let mut setup: Setup = Setup {
-        disk_bytes: 64 << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(90)
-    };
+    let mut setup: Setup = Setup::new(90).with_small_disks(64);
     setup.limits.headers_kept_max = 4;
     let mut cluster: Cluster = Cluster::new(setup);
-    let (harmed, other): (GroupSpec, GroupSpec) =
-        (cluster.spec(HARMED, BLOCKS, replicas), cluster.spec(OTHER, BLOCKS, 1));
-    cluster.create(&harmed);
-    cluster.create(&other);
+    let harmed = cluster.create_group(HARMED, BLOCKS, replicas);
+    let other = cluster.create_group(OTHER, BLOCKS, 1);
     write(&mut cluster, 0, &harmed);
     (cluster, harmed, other)
 }
 
 fn checkpoint(cluster: &mut Cluster) {
-    assert_eq!(cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
+    cluster.execute(0, Command::Checkpoint);
     cluster.run(Duration::from_secs(1));
 }
 
@@ -85,15 +70,7 @@ fn with_lost_page(replicas: usize, is_unreadable: bool) -> (Cluster, GroupSpec, 
     checkpoint(&mut cluster);
     write(&mut cluster, 0, &other);
     checkpoint(&mut cluster);
-    let page = cluster.nodes[0]
-        .core
-        .as_ref()
-        .unwrap()
-        .map(HARMED)
-        .unwrap()
-        .pages()
-        .next()
-        .unwrap();
+    let page = cluster.nodes[0].block_map(HARMED).pages().next().unwrap();
     let offset: u64 = page.block * BLOCK_BYTES;
     if is_unreadable {
         cluster.nodes[0].disk.spoil(offset);
@@ -113,19 +90,11 @@ fn a_page_that_can_be_read_again_after_the_start_frees_nothing() {
     checkpoint(&mut cluster);
     write(&mut cluster, 0, &other);
     checkpoint(&mut cluster);
-    let page = cluster.nodes[0]
-        .core
-        .as_ref()
-        .unwrap()
-        .map(HARMED)
-        .unwrap()
-        .pages()
-        .next()
-        .unwrap();
+    let page = cluster.nodes[0].block_map(HARMED).pages().next().unwrap();
     cluster.nodes[0].disk.spoil(page.block * BLOCK_BYTES);
     cluster.crash(0);
     cluster.start(0);
-    let is_lost = |cluster: &Cluster| cluster.nodes[0].core.as_ref().unwrap().lost_replica().is_some();
+    let is_lost = |cluster: &Cluster| cluster.nodes[0].running_core().lost_replica().is_some();
     assert!(cluster.run_until(Duration::from_secs(1), is_lost));
     cluster.nodes[0].disk.clear_unreadable();
     cluster.run(Duration::from_secs(6));
@@ -154,7 +123,7 @@ fn a_page_that_is_lost_at_a_start_costs_its_replica_only() {
             spec: harmed,
             replica: ReplicaId(9),
         };
-        assert_eq!(cluster.command(0, successor), Ok(CommandReply::Done));
+        cluster.execute(0, successor);
     }
 }
 
@@ -171,23 +140,15 @@ fn the_last_replica_stays_on_the_disk_until_it_is_dropped() {
     // The disk fails before it would have to overwrite the replica.
     let device: DeviceId = cluster.open(0, &other);
     for _ in 0..80 {
-        cluster.submit(
-            0,
-            device,
-            BlockOp::Write {
-                offset: BLOCK_BYTES,
-                data: vec![7; 255 << 12].into(),
-            },
-        );
+        cluster.submit(0, device, ops::write(BLOCK_BYTES, vec![7; 255 << 12]));
         cluster.run(Duration::from_millis(50));
     }
     assert!(cluster.run_until(Duration::from_secs(40), |cluster| cluster.nodes[0].failure.is_some()));
     assert!(cluster.nodes[0].failure.take().unwrap().contains("cairn disk export"));
     assert_eq!(checksums_of(&cluster.region(0).image(HARMED, None).unwrap()), found);
 
-    cluster.start(0);
-    cluster.await_recovery();
-    assert_eq!(cluster.command(0, Command::DropGroup(HARMED)), Ok(CommandReply::Done));
+    cluster.recover(0);
+    cluster.execute(0, Command::DropGroup(HARMED));
     restart(&mut cluster);
     assert!(reported(&mut cluster).is_none());
     cluster.run(Duration::from_secs(40));
@@ -221,7 +182,7 @@ fn a_scrub_that_finds_a_damaged_header_has_the_log_cut_past_it() {
             _ => disk.spoil(frames[frames.len() - 3]),
         }
         let scrub: Command = Command::Scrub(ScrubRequest::Begin { bytes_per_s: None });
-        assert_eq!(cluster.command(0, scrub), Ok(CommandReply::Done));
+        cluster.execute(0, scrub);
         cluster.run(Duration::from_secs(1));
         assert_eq!(cluster.space.checkpoints, 1);
         restart(&mut cluster);

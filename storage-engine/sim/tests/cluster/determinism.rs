@@ -2,24 +2,18 @@
 
 use std::time::Duration;
 
-use cairn_api::ids::GroupId;
+use cairn_sim::cluster::{MILLISECOND, SECOND, Setup};
 
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
-use cairn_sim::workload::Workload;
+use crate::common::{VOLUME, with_load};
 
 fn traced(seed: u64) -> (u64, u64) {
-    let mut cluster = Cluster::new(Setup::new(seed));
-    let spec = cluster.spec(GroupId(2), 500, 3);
-    cluster.create(&spec);
-    let mut load = Workload::new(spec.clone(), seed);
+    let (mut cluster, mut load) = with_load(Setup::new(seed), 500, 3);
     load.open(&mut cluster, 1);
     load.run(&mut cluster, 500 * MILLISECOND);
-    let leader = cluster.leader(GroupId(2)).unwrap();
+    let leader = cluster.leader(VOLUME).unwrap();
     cluster.crash(leader);
     load.drop_crashed(&cluster);
-    if load.clients.is_empty() {
-        load.open(&mut cluster, (leader + 1) % 3);
-    }
+    load.ensure_client(&mut cluster, (leader + 1) % 3);
     load.run(&mut cluster, SECOND);
     cluster.start(leader);
     load.run(&mut cluster, 4 * SECOND);

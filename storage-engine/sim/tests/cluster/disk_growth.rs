@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockError, BlockOp, BlockReply};
+use cairn_api::block::{BlockError, BlockOp};
 use cairn_api::ids::GroupId;
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, ScrubRequest};
-use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_core::event::{Command, DeviceId, GroupSpec, ScrubRequest};
+use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
 
 const SMALL_BYTES: u64 = 50 << 20;
 const LENGTH: u32 = 256 << 10;
@@ -32,10 +32,8 @@ impl Scene {
         });
         cluster.crash(0);
         cluster.write_superblocks(0);
-        cluster.start(0);
-        cluster.await_recovery();
-        let spec: GroupSpec = cluster.spec(GroupId(2), 64 << 8, 1);
-        cluster.create(&spec);
+        cluster.recover(0);
+        let spec = cluster.create_group(GroupId(2), 64 << 8, 1);
         let device: DeviceId = cluster.open(0, &spec);
         Self {
             cluster,
@@ -56,23 +54,15 @@ impl Scene {
 
     fn grow(&mut self, size_bytes: u64) {
         self.cluster.nodes[0].disk.grow(size_bytes);
-        assert_eq!(
-            self.cluster.command(0, Command::Grow(size_bytes)),
-            Ok(CommandReply::Done)
-        );
+        self.cluster.execute(0, Command::Grow(size_bytes));
     }
 
     fn crash_and_check(&mut self) {
-        self.cluster.crash(0);
-        self.cluster.start(0);
-        self.cluster.await_recovery();
+        self.cluster.restart(0);
         self.cluster.run(Duration::from_secs(2));
         self.device = self.cluster.open(0, &self.spec);
         for write in 0..self.written {
-            let read: BlockOp = BlockOp::Read {
-                offset: write * u64::from(LENGTH),
-                length: LENGTH,
-            };
+            let read: BlockOp = ops::read(write * u64::from(LENGTH), LENGTH);
             assert!(
                 read_bytes(self.cluster.call(0, self.device, read)) == content(write),
                 "write {write}"
@@ -113,10 +103,7 @@ fn power_fails_at_every_step_of_a_growth_under_writes() {
         if steps % 2 == 0 {
             scene.cluster.start_command(0, Command::Checkpoint);
         }
-        let unanswered: BlockOp = BlockOp::Write {
-            offset: 40 * u64::from(LENGTH),
-            data: content(40),
-        };
+        let unanswered: BlockOp = ops::write(40 * u64::from(LENGTH), content(40));
         scene.cluster.submit(0, scene.device, unanswered);
         scene.cluster.start_command(0, Command::Grow(LARGE_BYTES));
         for _ in 0..steps {
@@ -144,8 +131,5 @@ fn a_size_that_the_device_lacks_is_refused_and_changes_nothing() {
     assert_eq!(scene.cluster.space_of(0).segments, before);
     scene.grow(SMALL_BYTES * 3);
     assert_eq!(scene.write_up_to(WRITES), Ok(()));
-    assert_eq!(
-        scene.cluster.call(0, scene.device, BlockOp::Flush),
-        Ok(BlockReply::Done)
-    );
+    scene.cluster.perform(0, scene.device, BlockOp::Flush);
 }

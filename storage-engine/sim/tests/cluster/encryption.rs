@@ -5,30 +5,26 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, ReadPiece};
 use cairn_api::ids::GroupId;
+use cairn_core::event::GroupSpec;
 use cairn_history::content;
-use cairn_sim::cluster::{Cluster, SECOND, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, ops, read_bytes};
 use cairn_sim::workload::Workload;
 
 const BLOCKS: u64 = 128;
 const VOLUME: GroupId = GroupId(5);
 
-fn cluster(seed: u64) -> Cluster {
+fn cluster(seed: u64) -> (Cluster, GroupSpec) {
     let mut cluster = Cluster::new(Setup::new(seed));
-    let spec = cluster.spec(VOLUME, BLOCKS, 3);
-    cluster.create(&spec);
-    cluster
-}
-
-fn load(cluster: &Cluster, seed: u64) -> Workload {
-    Workload::new(cluster.spec(VOLUME, BLOCKS, 3), seed)
+    let spec = cluster.create_group(VOLUME, BLOCKS, 3);
+    (cluster, spec)
 }
 
 #[test]
 fn what_clients_write_is_nowhere_below_their_gateways_whatever_happens() {
     for seed in 1..4 {
-        let mut cluster = cluster(seed);
+        let (mut cluster, spec) = cluster(seed);
         cluster.encrypt(VOLUME, 0..1 << 48);
-        let mut load = load(&cluster, seed);
+        let mut load = Workload::new(spec, seed);
         load.open(&mut cluster, 0);
         load.run(&mut cluster, SECOND);
         // A failover: what was not acknowledged is sent again.
@@ -44,8 +40,7 @@ fn what_clients_write_is_nowhere_below_their_gateways_whatever_happens() {
         load.open(&mut cluster, (leader + 2) % 3);
         let last = load.clients.len() - 1;
         load.verify_all(&mut cluster, last);
-        let spec = cluster.spec(VOLUME, BLOCKS, 3);
-        cluster.quiesce(&spec);
+        cluster.quiesce(&load.spec);
         assert!(load.finished > 300, "{} requests", load.finished);
     }
 }
@@ -53,10 +48,10 @@ fn what_clients_write_is_nowhere_below_their_gateways_whatever_happens() {
 /// The same search finds what is written to a volume that is not encrypted: it is not blind.
 #[test]
 fn the_search_finds_what_is_written_to_a_plain_volume() {
-    let mut cluster = cluster(1);
+    let (mut cluster, spec) = cluster(1);
     // Its stamps are searched for, as another volume's that is encrypted.
     cluster.encrypt(GroupId(99), 0..1 << 48);
-    let mut load = load(&cluster, 1);
+    let mut load = Workload::new(spec, 1);
     load.open(&mut cluster, 0);
     let found = catch_unwind(AssertUnwindSafe(|| load.run(&mut cluster, SECOND))).unwrap_err();
     let words = found.downcast_ref::<String>().unwrap();
@@ -65,9 +60,8 @@ fn the_search_finds_what_is_written_to_a_plain_volume() {
 
 #[test]
 fn holes_trims_and_zeroes_read_as_zeros_and_edges_stay() {
-    let mut cluster = cluster(2);
+    let (mut cluster, spec) = cluster(2);
     cluster.encrypt(VOLUME, 0..1 << 48);
-    let spec = cluster.spec(VOLUME, BLOCKS, 3);
     let device = cluster.open(0, &spec);
     let mut model = vec![0_u8; 16 * 4096];
     let text: Vec<u8> = (0..16 * 4096_u32).map(|i| u8::try_from(i % 251).unwrap() | 1).collect();
@@ -81,33 +75,21 @@ fn holes_trims_and_zeroes_read_as_zeros_and_edges_stay() {
     ] {
         let data = Bytes::copy_from_slice(&text[offset..offset + length]);
         model[offset..offset + length].copy_from_slice(&data);
-        let op = BlockOp::Write {
-            offset: offset as u64,
-            data,
-        };
-        assert_eq!(cluster.call(0, device, op), Ok(BlockReply::Done));
+        cluster.write(0, device, offset as u64, data);
     }
     for (offset, length, is_trim) in [(4096, 4096, true), (2 * 4096 + 7, 300, false), (7 * 4096, 4096, false)] {
         model[offset..offset + length].fill(0);
         let (offset, length) = (offset as u64, length as u64);
         let op = match is_trim {
             true => BlockOp::Trim { offset, length },
-            false => BlockOp::WriteZeroes {
-                offset,
-                length,
-                no_hole: true,
-            },
+            false => ops::write_zeroes(offset, length, true),
         };
-        assert_eq!(cluster.call(0, device, op), Ok(BlockReply::Done));
+        cluster.perform(0, device, op);
     }
     let elsewhere = cluster.open(1, &spec);
     for (number, device) in [(0, device), (1, elsewhere)] {
         for (offset, length) in [(0, 16 * 4096), (4097, 5), (4000, 9000), (3 * 4096, 3 * 4096)] {
-            let op = BlockOp::Read {
-                offset: offset as u64,
-                length: u32::try_from(length).unwrap(),
-            };
-            let read = read_bytes(cluster.call(number, device, op));
+            let read = cluster.read(number, device, offset as u64, u32::try_from(length).unwrap());
             assert!(
                 read == model[offset..offset + length],
                 "{length} bytes at {offset} through node {number}"
@@ -115,10 +97,7 @@ fn holes_trims_and_zeroes_read_as_zeros_and_edges_stay() {
         }
     }
     // A hole costs nothing, and is said to be one.
-    let op = BlockOp::Read {
-        offset: 3 * 4096,
-        length: 4096,
-    };
+    let op = ops::read(3 * 4096, 4096);
     assert_eq!(
         cluster.call(0, device, op),
         Ok(BlockReply::Read(vec![ReadPiece::Zeros(4096)]))
@@ -128,20 +107,12 @@ fn holes_trims_and_zeroes_read_as_zeros_and_edges_stay() {
 /// A gateway with another key reads noise: it is the key that the plaintext depends on.
 #[test]
 fn another_key_reads_noise() {
-    let mut cluster = cluster(3);
+    let (mut cluster, spec) = cluster(3);
     cluster.encrypt(VOLUME, 0..1 << 48);
-    let spec = cluster.spec(VOLUME, BLOCKS, 3);
     let device = cluster.open(0, &spec);
     let data: Vec<u8> = (0..8).flat_map(|place| content::sector(7, place)).collect();
-    let op = BlockOp::Write {
-        offset: 0,
-        data: data.clone().into(),
-    };
-    assert_eq!(cluster.call(0, device, op), Ok(BlockReply::Done));
-    let read = BlockOp::Read {
-        offset: 0,
-        length: 4096,
-    };
+    cluster.write(0, device, 0, data.clone());
+    let read = ops::read(0, 4096);
     assert!(read_bytes(cluster.call(0, device, read.clone())) == data);
     cluster.close(0, device);
     cluster.setup.seed += 1;

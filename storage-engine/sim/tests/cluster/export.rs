@@ -4,46 +4,29 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
-use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_api::ids::SnapshotId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{Command, CommandReply, DeviceId};
+use cairn_core::event::{Command, DeviceId};
 use cairn_export::{Image, Region};
 use cairn_format::anchor::ANCHOR_OFFSETS;
 use cairn_format::chunk;
-use cairn_sim::cluster::{Cluster, Setup, checksums_of};
+use cairn_sim::cluster::{Cluster, Setup, checksums_of, commands};
 use cairn_sim::disk::SimDisk;
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_device, with_volume};
 
 type Checksums = BTreeMap<u64, Option<u32>>;
 
 /// Writes blocks all over a volume, some of them twice, with two checkpoints in between.
 fn written(seed: u64) -> (Cluster, Checksums) {
-    let mut cluster: Cluster = Cluster::new(Setup {
-        disk_bytes: 40 << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(seed)
-    });
-    let spec = cluster.spec(VOLUME, 4096, 3);
-    cluster.create(&spec);
+    let (mut cluster, spec) = with_volume(Setup::new(seed).with_small_disks(40), 4096, 3);
     let (device, mut expected): (DeviceId, Checksums) = (cluster.open(0, &spec), Checksums::new());
     for write in 1..=60_u64 {
         let (lba, data): (u64, Bytes) = (write % 45 * 89, write.to_le_bytes().repeat(512).into());
         expected.insert(lba, Some(crc32c::crc32c(&data)));
-        assert_eq!(
-            cluster.call(
-                0,
-                device,
-                BlockOp::Write {
-                    offset: lba * BLOCK_BYTES,
-                    data
-                }
-            ),
-            Ok(BlockReply::Done)
-        );
+        cluster.write(0, device, lba * BLOCK_BYTES, data);
         if write == 20 || write == 40 {
-            assert_eq!(cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
+            cluster.execute(0, Command::Checkpoint);
             cluster.run(Duration::from_millis(100));
         }
     }
@@ -110,37 +93,18 @@ fn the_loss_of_any_one_block_is_harmless_or_reported() {
 fn a_state_that_was_received_is_read_with_its_snapshots() {
     let mut setup: Setup = Setup::new(11);
     (setup.limits.headers_kept_max, setup.limits.log_kept_max) = (64, 40);
-    let mut cluster: Cluster = Cluster::new(setup);
-    let spec = cluster.spec(VOLUME, 4096, 3);
-    cluster.create(&spec);
-    let device: DeviceId = cluster.open(0, &spec);
+    let (mut cluster, spec, device) = with_device(setup, 4096, 3);
     for write in 1..=300_u64 {
         let (lba, data): (u64, Bytes) = (
             if write < 30 { write * 100 } else { write % 50 * 20 },
             write.to_le_bytes().repeat(1024).into(),
         );
-        assert_eq!(
-            cluster.call(
-                0,
-                device,
-                BlockOp::Write {
-                    offset: lba * BLOCK_BYTES,
-                    data
-                }
-            ),
-            Ok(BlockReply::Done)
-        );
+        cluster.write(0, device, lba * BLOCK_BYTES, data);
         match write {
             15 => drop(cluster.command(2, Command::Checkpoint).unwrap()),
             20 | 100 => drop(
                 cluster
-                    .command(
-                        0,
-                        Command::CreateSnapshot {
-                            group: VOLUME,
-                            snapshot: SnapshotId(write),
-                        },
-                    )
+                    .command(0, commands::create_snapshot(VOLUME, SnapshotId(write)))
                     .unwrap(),
             ),
             29 => cluster.kill(2),
@@ -148,8 +112,7 @@ fn a_state_that_was_received_is_read_with_its_snapshots() {
         }
     }
     cluster.run(Duration::from_secs(5));
-    cluster.start(2);
-    cluster.await_recovery();
+    cluster.recover(2);
     cluster.quiesce(&spec);
     cluster.run(Duration::from_secs(1));
     assert!(cluster.nodes[2].caught_up_bytes > 0, "it has caught up from the log");

@@ -7,14 +7,12 @@ use cairn_api::ids::GroupId;
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
 use cairn_sim::workload::Workload;
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, leader_and_follower, with_load};
+
 const BLOCKS: u64 = 800;
 
 fn loaded(seed: u64, gateway: usize) -> (Cluster, Workload) {
-    let mut cluster = Cluster::new(Setup::new(seed));
-    let spec = cluster.spec(VOLUME, BLOCKS, 3);
-    cluster.create(&spec);
-    let mut load = Workload::new(spec, seed);
+    let (mut cluster, mut load) = with_load(Setup::new(seed), BLOCKS, 3);
     load.open(&mut cluster, gateway);
     load.run(&mut cluster, SECOND);
     assert!(
@@ -32,8 +30,7 @@ fn finish(cluster: &mut Cluster, load: &mut Workload) {
         "a client was refused"
     );
     load.verify_all(cluster, 0);
-    let spec = load.spec.clone();
-    cluster.quiesce(&spec);
+    cluster.quiesce(&load.spec);
 }
 
 /// Runs until a write is acknowledged; the nanoseconds that took.
@@ -94,8 +91,7 @@ fn the_gateways_own_node_may_crash() {
 fn a_follower_that_stops_slows_no_write() {
     for seed in 120..121 {
         let (mut cluster, mut load) = loaded(seed, 0);
-        let leader = cluster.leader(VOLUME).unwrap();
-        let follower = (0..3).find(|node| *node != leader && *node != 0).unwrap();
+        let (_, follower) = leader_and_follower(&cluster);
         cluster.pause(follower, 60 * SECOND);
         let mut worst = 0;
         let end = cluster.now + 5 * SECOND;
@@ -151,11 +147,8 @@ fn handing_over_leaves_no_leadership_and_no_error() {
         assert_ne!(cluster.leader(VOLUME), Some(leader), "it leads again while it drains");
         cluster.crash(leader);
         load.drop_crashed(&cluster);
-        cluster.start(leader);
-        cluster.await_recovery();
-        if load.clients.is_empty() {
-            load.open(&mut cluster, 0);
-        }
+        cluster.recover(leader);
+        load.ensure_client(&mut cluster, 0);
         load.run(&mut cluster, 3 * SECOND);
         finish(&mut cluster, &mut load);
     }
@@ -167,8 +160,7 @@ fn volumes_that_share_disks_and_frames_crash_and_come_back_together() {
         let mut cluster = Cluster::new(Setup::new(seed));
         let mut loads = Vec::new();
         for number in 0..5 {
-            let spec = cluster.spec(GroupId(2 + number), 200, 3);
-            cluster.create(&spec);
+            let spec = cluster.create_group(GroupId(2 + number), 200, 3);
             let mut load = Workload::new(spec, seed * 10 + number);
             load.open(&mut cluster, (number % 3) as usize);
             loads.push(load);
@@ -185,17 +177,12 @@ fn volumes_that_share_disks_and_frames_crash_and_come_back_together() {
             cluster.await_recovery();
             for load in &mut loads {
                 load.drop_crashed(&cluster);
-                if load.clients.is_empty() {
-                    load.open(&mut cluster, round);
-                }
+                load.ensure_client(&mut cluster, round);
             }
             cluster.run(Duration::from_secs(4));
         }
         for load in &mut loads {
-            load.drain(&mut cluster, 30 * SECOND);
-            load.verify_all(&mut cluster, 0);
-            let spec = load.spec.clone();
-            cluster.quiesce(&spec);
+            load.drain_and_verify(&mut cluster, 30 * SECOND);
         }
     }
 }

@@ -3,11 +3,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, Tag};
 use cairn_api::ids::GroupId;
 use cairn_core::event::{DeviceId, GroupSpec};
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops};
 use cairn_sim::disk::timing::DiskCaps;
 
 const LARGE: GroupId = GroupId(2);
@@ -43,10 +42,7 @@ impl Volume {
         let offset = self.next * u64::from(length) % (BLOCKS * 4096 - u64::from(length)) / 4096 * 4096;
         let op = match load {
             Load::Reads => BlockOp::Read { offset, length },
-            Load::Writes => BlockOp::Write {
-                offset,
-                data: Bytes::from(vec![1; length as usize]),
-            },
+            Load::Writes => ops::write(offset, vec![1; length as usize]),
         };
         let tag = cluster.submit(0, self.device, op);
         self.under_way.push_back((tag, cluster.now));
@@ -83,8 +79,7 @@ fn latencies(load: Load, replicas: usize, is_fair: bool) -> (Vec<u64>, u64) {
     setup.limits.is_fair = is_fair;
     let mut cluster = Cluster::new(setup);
     let volumes = [LARGE, SMALL].map(|group| {
-        let spec = cluster.spec(group, BLOCKS, replicas);
-        cluster.create(&spec);
+        let spec = cluster.create_group(group, BLOCKS, replicas);
         Volume::open(&mut cluster, &spec)
     });
     let [mut large, mut small] = volumes;

@@ -2,30 +2,22 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply};
 use cairn_api::client::ClientId;
 use cairn_api::holder::Holder;
-use cairn_api::ids::GroupId;
 use cairn_core::event::{AttachmentChange, Command, CommandError, CommandReply, DeviceId, GroupSpec};
 
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, node_id, read_bytes};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, node_id, ops, read_bytes};
 use cairn_sim::workload::Workload;
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_volume};
 
 fn cluster(seed: u64) -> (Cluster, GroupSpec) {
-    let mut cluster = Cluster::new(Setup::new(seed));
-    let spec = cluster.spec(VOLUME, 256, 3);
-    cluster.create(&spec);
-    (cluster, spec)
+    with_volume(Setup::new(seed), 256, 3)
 }
 
 fn write(block: u64, byte: u8) -> BlockOp {
-    BlockOp::Write {
-        offset: block * 4096,
-        data: Bytes::from(vec![byte; 4096]),
-    }
+    ops::write(block * 4096, vec![byte; 4096])
 }
 
 fn first_byte(cluster: &mut Cluster, node: usize, device: DeviceId, offset: u64) -> u8 {
@@ -33,13 +25,7 @@ fn first_byte(cluster: &mut Cluster, node: usize, device: DeviceId, offset: u64)
 }
 
 fn detach(cluster: &mut Cluster, node: usize, spec: &GroupSpec, force: bool) {
-    let reply = cluster.command(
-        node,
-        Command::Detach {
-            spec: spec.clone(),
-            force,
-        },
-    );
+    let reply = cluster.command(node, commands::detach(spec, force));
     assert!(matches!(reply, Ok(CommandReply::Attached(_))), "{reply:?}");
 }
 
@@ -47,16 +33,16 @@ fn detach(cluster: &mut Cluster, node: usize, spec: &GroupSpec, force: bool) {
 fn a_live_holder_keeps_others_out_and_a_closed_one_does_not() {
     let (mut cluster, spec) = cluster(300);
     let first = cluster.open(0, &spec);
-    assert_eq!(cluster.call(0, first, write(0, 1)), Ok(BlockReply::Done));
+    cluster.perform(0, first, write(0, 1));
     let second = cluster.open(1, &spec);
     let reply = cluster.call(1, second, write(0, 2));
     assert!(matches!(reply, Err(BlockError::Busy { .. })), "{reply:?}");
     assert_eq!(first_byte(&mut cluster, 1, second, 0), 1, "reads need no attachment");
-    assert_eq!(cluster.call(0, first, write(0, 3)), Ok(BlockReply::Done));
+    cluster.perform(0, first, write(0, 3));
     cluster.close(0, first);
     cluster.run(Duration::from_millis(200));
     let start = cluster.now;
-    assert_eq!(cluster.call(1, second, write(0, 4)), Ok(BlockReply::Done));
+    cluster.perform(1, second, write(0, 4));
     assert!(
         cluster.now - start < SECOND,
         "a volume that was given back is free at once"
@@ -69,11 +55,11 @@ fn a_holder_that_was_forced_off_is_fenced() {
     for seed in 310..316 {
         let (mut cluster, spec) = cluster(seed);
         let old = cluster.open(0, &spec);
-        assert_eq!(cluster.call(0, old, write(0, 1)), Ok(BlockReply::Done));
+        cluster.perform(0, old, write(0, 1));
         let before = cluster.status(0, VOLUME).epoch;
         detach(&mut cluster, 1, &spec, true);
         let new = cluster.open(1, &spec);
-        assert_eq!(cluster.call(1, new, write(0, 2)), Ok(BlockReply::Done));
+        cluster.perform(1, new, write(0, 2));
         assert!(
             cluster.status(1, VOLUME).epoch.get() >= before.get() + 2,
             "detaching and attaching raise the epoch"
@@ -91,16 +77,10 @@ fn a_holder_that_was_forced_off_is_fenced() {
 fn forcing_is_needed_while_the_holder_lives() {
     let (mut cluster, spec) = cluster(320);
     let device = cluster.open(0, &spec);
-    assert_eq!(cluster.call(0, device, write(0, 1)), Ok(BlockReply::Done));
-    let reply = cluster.command(
-        2,
-        Command::Detach {
-            spec: spec.clone(),
-            force: false,
-        },
-    );
+    cluster.perform(0, device, write(0, 1));
+    let reply = cluster.command(2, commands::detach(&spec, false));
     assert!(reply.is_err(), "{reply:?}");
-    assert_eq!(cluster.call(0, device, write(0, 2)), Ok(BlockReply::Done));
+    cluster.perform(0, device, write(0, 2));
     cluster.crash(0);
     cluster.run(Duration::from_secs(8));
     detach(&mut cluster, 2, &spec, false);
@@ -117,27 +97,24 @@ fn what_an_old_holder_sent_is_refused_however_late_it_arrives() {
         let new_node = (leader + 2) % 3;
         let old = cluster.open(old_node, &spec);
         cluster.nodes[old_node].config.limits.move_leadership = false;
-        assert_eq!(cluster.call(old_node, old, write(0, 1)), Ok(BlockReply::Done));
+        cluster.perform(old_node, old, write(0, 1));
         cluster.run(Duration::from_secs(4));
         let leader = cluster.leader(VOLUME).unwrap();
         let stuck_node = if leader == old_node { new_node } else { leader };
         // The old holder's requests get stuck on their way: its link is clogged, or it is stopped itself.
-        let late: Vec<_> = if leader == old_node {
+        if leader == old_node {
             cluster.pause(old_node, 3600 * SECOND);
-            (0..4)
-                .map(|block| cluster.submit(old_node, old, write(block, 9)))
-                .collect()
         } else {
             cluster.block(old_node, stuck_node);
-            (0..4)
-                .map(|block| cluster.submit(old_node, old, write(block, 9)))
-                .collect()
-        };
+        }
+        let late: Vec<_> = (0..4)
+            .map(|block| cluster.submit(old_node, old, write(block, 9)))
+            .collect();
         cluster.run(Duration::from_millis(20));
         detach_through(&mut cluster, new_node, &spec);
         let new = cluster.open(new_node, &spec);
         for block in 0..4 {
-            assert_eq!(cluster.call(new_node, new, write(block, 2)), Ok(BlockReply::Done));
+            cluster.perform(new_node, new, write(block, 2));
         }
         cluster.resume(old_node);
         cluster.heal();
@@ -167,8 +144,7 @@ fn what_a_client_left_behind_does_not_come_after_what_the_next_one_wrote() {
         let leader = cluster.leader(VOLUME).unwrap();
         let (apart, next) = ((leader + 1) % 3, (leader + 2) % 3);
         for other in [leader, next] {
-            cluster.block(apart, other);
-            cluster.block(other, apart);
+            cluster.block_between(apart, other);
         }
         // Its gateway has never held the volume, and cannot ask for it.
         let left = cluster.open(apart, &spec);
@@ -176,7 +152,7 @@ fn what_a_client_left_behind_does_not_come_after_what_the_next_one_wrote() {
         cluster.run(Duration::from_millis(300));
         cluster.close(apart, left);
         let device = cluster.open(next, &spec);
-        assert_eq!(cluster.call(next, device, write(0, 2)), Ok(BlockReply::Done));
+        cluster.perform(next, device, write(0, 2));
         cluster.close(next, device);
         cluster.run(Duration::from_secs(1));
         cluster.heal();
@@ -190,16 +166,7 @@ fn what_a_client_left_behind_does_not_come_after_what_the_next_one_wrote() {
 /// Detaches by force as soon as some leader takes it.
 fn detach_through(cluster: &mut Cluster, node: usize, spec: &GroupSpec) {
     for _ in 0..10 {
-        if cluster
-            .command(
-                node,
-                Command::Detach {
-                    spec: spec.clone(),
-                    force: true,
-                },
-            )
-            .is_ok()
-        {
+        if cluster.command(node, commands::detach(spec, true)).is_ok() {
             return;
         }
         cluster.run(Duration::from_millis(500));
@@ -214,28 +181,19 @@ fn writes_behind_a_detachment_in_the_log_are_refused_when_applied() {
     for seed in 343..349 {
         let (mut cluster, spec) = cluster(seed);
         let old = cluster.open(0, &spec);
-        assert_eq!(cluster.call(0, old, write(0, 1)), Ok(BlockReply::Done));
+        cluster.perform(0, old, write(0, 1));
         for node in &mut cluster.nodes {
             node.write_latency = Some((30 * MILLISECOND, 31 * MILLISECOND));
         }
         let mut tags: Vec<_> = Vec::new();
-        let id = cluster.start_command(
-            1,
-            Command::Detach {
-                spec: spec.clone(),
-                force: true,
-            },
-        );
+        let id = cluster.start_command(1, commands::detach(&spec, true));
         while !cluster.nodes[1].command_replies.contains_key(&id) {
             tags.push(cluster.submit(0, old, write(1 + tags.len() as u64, 9)));
             cluster.run(Duration::from_millis(1));
             assert!(tags.len() < 250, "seed {seed}: no reply to the detachment");
         }
         let device = cluster.open(2, &spec);
-        let all = BlockOp::Read {
-            offset: 0,
-            length: 256 * 4096,
-        };
+        let all = ops::read(0, 256 * 4096);
         let first = read_bytes(cluster.call(2, device, all.clone()));
         cluster.run(Duration::from_secs(2));
         let later = read_bytes(cluster.call(2, device, all));
@@ -260,24 +218,20 @@ fn a_write_that_was_sent_again_never_lands_a_second_time() {
     for seed in 400..412 {
         let mut setup = Setup::new(seed);
         setup.limits.move_leadership = false;
-        let mut cluster = Cluster::new(setup);
-        let spec = cluster.spec(VOLUME, 256, 3);
-        cluster.create(&spec);
+        let (mut cluster, spec) = with_volume(setup, 256, 3);
         let leader = cluster.leader(VOLUME).unwrap();
         let gateway = (leader + 1) % 3;
         let device = cluster.open(gateway, &spec);
-        assert_eq!(cluster.call(gateway, device, write(0, 1)), Ok(BlockReply::Done));
+        cluster.perform(gateway, device, write(0, 1));
         for round in 0..8_u8 {
             let tag = cluster.submit(gateway, device, write(7, 100 + round));
             cluster.run(Duration::from_micros(20));
             cluster.break_link(gateway, leader);
             late += u64::from(cluster.late_parcels() > 0);
             let limit = Duration::from_secs(10);
-            let done = cluster.run_until(limit, |cluster| {
-                cluster.nodes[gateway].replies.contains_key(&(device, tag))
-            });
+            let done = cluster.await_reply(gateway, device, tag, limit);
             assert!(done, "seed {seed}, round {round}: no reply");
-            assert_eq!(cluster.call(gateway, device, write(7, round)), Ok(BlockReply::Done));
+            cluster.perform(gateway, device, write(7, round));
             cluster.run(Duration::from_secs(1));
             assert_eq!(
                 first_byte(&mut cluster, gateway, device, 7 * 4096),
@@ -297,19 +251,14 @@ fn an_unaligned_write_reads_its_edges_under_the_attachment() {
     for seed in 350..356 {
         let (mut cluster, spec) = cluster(seed);
         let holder = cluster.open(0, &spec);
-        assert_eq!(cluster.call(0, holder, write(0, 1)), Ok(BlockReply::Done));
+        cluster.perform(0, holder, write(0, 1));
         let waiting = cluster.open(1, &spec);
-        let sector = |offset: u64, byte: u8| BlockOp::Write {
-            offset,
-            data: Bytes::from(vec![byte; 512]),
-        };
+        let sector = |offset: u64, byte: u8| ops::write(offset, vec![byte; 512]);
         let tag = cluster.submit(1, waiting, sector(512, 7));
         cluster.run(Duration::from_millis(600));
-        assert_eq!(cluster.call(0, holder, sector(2048, 5)), Ok(BlockReply::Done));
+        cluster.perform(0, holder, sector(2048, 5));
         cluster.close(0, holder);
-        let done = cluster.run_until(Duration::from_secs(20), |cluster| {
-            cluster.nodes[1].replies.contains_key(&(waiting, tag))
-        });
+        let done = cluster.await_reply(1, waiting, tag, Duration::from_secs(20));
         assert!(done);
         assert_eq!(cluster.take_reply(1, waiting, tag), Some(Ok(BlockReply::Done)));
         assert_eq!(first_byte(&mut cluster, 1, waiting, 512), 7);
@@ -376,7 +325,7 @@ fn whoever_comes_after_a_forced_detachment_is_not_fenced_with_the_one_before() {
     for (seed, through) in [(500, 0), (501, 1), (502, 2)] {
         let (mut cluster, spec) = cluster(seed);
         let old = cluster.open(0, &spec);
-        assert_eq!(cluster.call(0, old, write(0, 1)), Ok(BlockReply::Done));
+        cluster.perform(0, old, write(0, 1));
         detach(&mut cluster, through, &spec, true);
         cluster.run(Duration::from_millis(5));
         let new = cluster.open(0, &spec);
@@ -391,7 +340,7 @@ fn whoever_comes_after_a_forced_detachment_is_not_fenced_with_the_one_before() {
         let again = cluster.open(0, &spec);
         assert!(is_fenced(&cluster.call(0, again, write(0, 4))));
         assert_eq!(first_byte(&mut cluster, 0, again, 0), 2);
-        assert_eq!(cluster.call(0, new, write(0, 5)), Ok(BlockReply::Done));
+        cluster.perform(0, new, write(0, 5));
         cluster.close(0, new);
         assert_eq!(
             cluster.call(0, again, write(0, 6)),
@@ -405,11 +354,11 @@ fn whoever_comes_after_a_forced_detachment_is_not_fenced_with_the_one_before() {
 fn the_connections_of_one_client_share_what_was_detached() {
     let (mut cluster, spec) = cluster(510);
     let old = cluster.open(0, &spec);
-    assert_eq!(cluster.call(0, old, write(0, 1)), Ok(BlockReply::Done));
+    cluster.perform(0, old, write(0, 1));
     detach(&mut cluster, 0, &spec, true);
     let several: Vec<DeviceId> = (0..4).map(|_| cluster.open(0, &spec)).collect();
     for (block, device) in (0..).zip(&several) {
-        assert_eq!(cluster.call(0, *device, write(block, 2)), Ok(BlockReply::Done));
+        cluster.perform(0, *device, write(block, 2));
     }
 }
 
@@ -420,11 +369,11 @@ fn a_client_that_names_itself_is_followed_by_its_next_generation_only() {
         let [first, second] = [1, 2].map(|generation| client("node-1", generation));
         assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(first, false)).is_ok());
         let old = connect(&mut cluster, 0, &spec, first).unwrap();
-        assert_eq!(cluster.call(0, old, write(0, 1)), Ok(BlockReply::Done));
+        cluster.perform(0, old, write(0, 1));
         // It connects anew, at another node, while its old connection still stands.
         assert!(hand(&mut cluster, 1, &spec, AttachmentChange::resume(second, first)).is_ok());
         let new = connect(&mut cluster, 1, &spec, second).unwrap();
-        assert_eq!(cluster.call(1, new, write(0, 2)), Ok(BlockReply::Done));
+        cluster.perform(1, new, write(0, 2));
         assert!(is_fenced(&cluster.call(0, old, write(0, 3))));
         for node in 0..3 {
             assert!(
@@ -433,7 +382,7 @@ fn a_client_that_names_itself_is_followed_by_its_next_generation_only() {
             );
             assert!(hand(&mut cluster, node, &spec, AttachmentChange::take(first, false)).is_err());
         }
-        assert_eq!(cluster.call(1, new, write(1, 2)), Ok(BlockReply::Done));
+        cluster.perform(1, new, write(1, 2));
         assert_eq!(first_byte(&mut cluster, 1, new, 0), 2);
         cluster.quiesce(&spec);
     }
@@ -445,7 +394,7 @@ fn a_named_client_that_was_detached_stays_out_even_when_nobody_has_the_volume() 
     let first = client("node-1", 1);
     assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(first, false)).is_ok());
     let old = connect(&mut cluster, 0, &spec, first).unwrap();
-    assert_eq!(cluster.call(0, old, write(0, 1)), Ok(BlockReply::Done));
+    cluster.perform(0, old, write(0, 1));
     let other = client("node-2", 9);
     let refusal = hand(&mut cluster, 2, &spec, AttachmentChange::take(other, false));
     assert!(refusal.is_err(), "a living client loses its volume: {refusal:?}");
@@ -460,7 +409,7 @@ fn a_named_client_that_was_detached_stays_out_even_when_nobody_has_the_volume() 
     // Giving back what one does not have changes nothing.
     assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(first)).is_err());
     let device = connect(&mut cluster, 2, &spec, other).unwrap();
-    assert_eq!(cluster.call(2, device, write(0, 3)), Ok(BlockReply::Done));
+    cluster.perform(2, device, write(0, 3));
     assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(other)).is_ok());
     let leader = cluster.leader(VOLUME).unwrap();
     assert!(cluster.status(leader, VOLUME).holder.is_nobody());
@@ -473,7 +422,7 @@ fn a_named_client_may_come_back_to_its_volume_after_its_connection_or_engine_die
         let who = |generation: u64| client("node-1", generation);
         assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(who(1), false)).is_ok());
         let device = connect(&mut cluster, 0, &spec, who(1)).unwrap();
-        assert_eq!(cluster.call(0, device, write(0, 1)), Ok(BlockReply::Done));
+        cluster.perform(0, device, write(0, 1));
         cluster.close(0, device);
         cluster.run(Duration::from_secs(2));
         assert!(
@@ -491,7 +440,7 @@ fn a_named_client_may_come_back_to_its_volume_after_its_connection_or_engine_die
         );
         let device = connect(&mut cluster, 1, &spec, who(3)).unwrap();
         for block in 0..under_way.len() as u64 {
-            assert_eq!(cluster.call(1, device, write(block, 8)), Ok(BlockReply::Done));
+            cluster.perform(1, device, write(block, 8));
         }
         cluster.start(0);
         cluster.run(Duration::from_secs(3));
@@ -510,11 +459,11 @@ fn an_unnamed_client_does_not_write_beside_a_named_one() {
     let named = connect(&mut cluster, 0, &spec, who).unwrap();
     let unnamed = cluster.open(0, &spec);
     assert!(is_fenced(&cluster.call(0, unnamed, write(0, 1))));
-    assert_eq!(cluster.call(0, named, write(0, 2)), Ok(BlockReply::Done));
+    cluster.perform(0, named, write(0, 2));
     assert_eq!(first_byte(&mut cluster, 0, unnamed, 0), 2);
     cluster.close(0, named);
     assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(who)).is_ok());
-    assert_eq!(cluster.call(0, unnamed, write(0, 3)), Ok(BlockReply::Done));
+    cluster.perform(0, unnamed, write(0, 3));
 }
 
 #[test]
@@ -529,7 +478,7 @@ fn a_named_client_that_is_not_connected_loses_its_volume_to_no_unnamed_write() {
         cluster.close(node, unnamed);
     }
     let named = connect(&mut cluster, 0, &spec, who).unwrap();
-    assert_eq!(cluster.call(0, named, write(0, 2)), Ok(BlockReply::Done));
+    cluster.perform(0, named, write(0, 2));
     cluster.close(0, named);
 
     // A failover needs no force.
@@ -546,5 +495,5 @@ fn a_named_client_that_is_not_connected_loses_its_volume_to_no_unnamed_write() {
     cluster.run(Duration::from_secs(20));
     assert!(hand(&mut cluster, 2, &spec, AttachmentChange::detach(false)).is_ok());
     let unnamed = cluster.open(2, &spec);
-    assert_eq!(cluster.call(2, unnamed, write(0, 3)), Ok(BlockReply::Done));
+    cluster.perform(2, unnamed, write(0, 3));
 }

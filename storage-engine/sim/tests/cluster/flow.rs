@@ -5,11 +5,7 @@ use std::collections::BTreeSet;
 use cairn_api::ids::ReplicaId;
 use cairn_core::event::{Command, CommandReply, GroupStatus, MemberChange, RebuildLimit};
 use cairn_sim::capped::{Hardware, KIB, MIB, Pattern, World};
-use cairn_sim::cluster::{MILLISECOND, SECOND, Setup, node_id};
-
-fn tell(world: &mut World, node: usize, command: Command) {
-    assert_eq!(world.cluster.command(node, command), Ok(CommandReply::Done));
-}
+use cairn_sim::cluster::{MILLISECOND, SECOND, Setup, commands, node_id};
 
 /// One volume that is written all over.
 fn filled(setup: Setup, bytes: u64) -> World {
@@ -30,7 +26,7 @@ fn a_paused_rebuild_sends_nothing_and_resumes_where_it_was() {
     let mut world: World = filled(World::setup(1), 64 * MIB);
     world.add_learners();
     world.run_until("it begins", |world| world.cluster.nodes[3].caught_up_bytes > 4 * MIB);
-    tell(&mut world, 0, Command::LimitRebuilds(RebuildLimit::Paused));
+    world.cluster.execute(0, Command::LimitRebuilds(RebuildLimit::Paused));
     world.run(SECOND);
     let received: u64 = world.cluster.nodes[3].caught_up_bytes;
     world.run(60 * SECOND);
@@ -39,7 +35,9 @@ fn a_paused_rebuild_sends_nothing_and_resumes_where_it_was() {
         (world.cluster.nodes[3].caught_up_bytes, world.status(0).mark),
         (received, None)
     );
-    tell(&mut world, 0, Command::LimitRebuilds(RebuildLimit::Unlimited));
+    world
+        .cluster
+        .execute(0, Command::LimitRebuilds(RebuildLimit::Unlimited));
     world.compare_replicas();
     assert_eq!(world.cluster.nodes[3].caught_up_bytes, 64 * MIB);
 }
@@ -54,7 +52,7 @@ fn no_limit_holds_back_a_replica_that_the_quorum_needs() {
         world.cluster.kill(2);
         world.pass(0..1, Pattern::writes(64 * KIB, 4), 16 * MIB);
         world.cluster.start(2);
-        (0..3).for_each(|node| tell(&mut world, node, Command::LimitRebuilds(limit)));
+        (0..3).for_each(|node| world.cluster.execute(node, Command::LimitRebuilds(limit)));
         world.run(5 * SECOND);
         assert_eq!(world.status(0).behind, [ReplicaId(3)]);
         world.cluster.kill(1);
@@ -110,32 +108,21 @@ fn a_slow_follower_buffers_only_what_it_has_granted_and_slows_nobody() {
     world.start(0..1, Pattern::writes(256 * KIB, 32), u64::MAX);
     for _ in 0..4 {
         assert!(world.run(SECOND / 2) > 90 * MIB);
-        assert!(
-            world.cluster.nodes[2]
-                .core
-                .as_ref()
-                .unwrap()
-                .load()
-                .unwrap()
-                .payload_bytes
-                <= 3 * MIB
-        );
+        assert!(world.cluster.nodes[2].running_core().load().unwrap().payload_bytes <= 3 * MIB);
     }
 }
 
 #[test]
 fn leadership_moves_into_the_clients_zone_unless_that_replica_avoids_leading() {
     let mut world: World = World::new(Hardware::Lan, World::setup(6));
-    tell(&mut world, 1, Command::AvoidLeading(true));
-    tell(
-        &mut world,
-        3,
-        Command::SetZone(BTreeSet::from([node_id(1), node_id(3)])),
-    );
+    world.cluster.execute(1, Command::AvoidLeading(true));
+    world
+        .cluster
+        .execute(3, Command::SetZone(BTreeSet::from([node_id(1), node_id(3)])));
     world.add_volume(MIB, 3);
     world.run(10 * SECOND);
     assert_eq!(world.needless_elections(), 0);
-    tell(&mut world, 1, Command::AvoidLeading(false));
+    world.cluster.execute(1, Command::AvoidLeading(false));
     world.run(60 * SECOND);
     assert_eq!(
         (
@@ -156,14 +143,7 @@ fn the_long_frames_of_a_hard_disk_are_collected_and_survive_a_power_failure() {
     setup.limits.space.window_segments_max = None;
     let mut world: World = World::new(Hardware::HardDisk, setup);
     world.add_volume(128 * MIB, 0);
-    world.pass(
-        0..1,
-        Pattern {
-            is_random: true,
-            ..Pattern::writes(64 * KIB, 256)
-        },
-        400 * MIB,
-    );
+    world.pass(0..1, Pattern::writes(64 * KIB, 256).at_random(), 400 * MIB);
     world.compare_replicas();
     assert!(world.cluster.space.moved > 0);
     let digest: Command = Command::Digest(world.volumes[0].spec.group);
@@ -190,14 +170,7 @@ fn a_catch_up_that_waits_for_the_leaders_iops_converges_beside_a_bulk_writer() {
         let mut world: World = World::new(Hardware::Cloud, setup);
         world.add_volume(128 * MIB, 0);
         world.cluster.kill(node);
-        world.pass(
-            0..1,
-            Pattern {
-                is_random: true,
-                ..Pattern::writes(4 * KIB, 256)
-            },
-            128 * MIB,
-        );
+        world.pass(0..1, Pattern::writes(4 * KIB, 256).at_random(), 128 * MIB);
         world.cluster.start(node);
         if node == 3 {
             world.add_learners();
@@ -329,8 +302,7 @@ fn a_slower_follower_counts_as_behind_throughout_and_slows_writers_after_a_minut
 fn a_limited_rebuild_keeps_its_rate_over_a_long_round_trip() {
     let mut world: World = filled(World::setup(13), 96 * MIB);
     world.cluster.setup.link_latency = (40 * MILLISECOND, 41 * MILLISECOND);
-    tell(
-        &mut world,
+    world.cluster.execute(
         3,
         Command::LimitRebuilds(RebuildLimit::BytesPerSecond((8 * MIB).try_into().unwrap())),
     );
@@ -367,14 +339,7 @@ fn a_client_on_a_node_that_catches_up_does_not_read_behind_its_appends() {
     world.cluster.start(2);
     world.run_until("the catch-up begins", |world| world.cluster.bytes_sent(0, 2) > 8 * MIB);
     (world.volumes[0].node, world.volumes[0].device) = (2, world.cluster.open(2, &world.volumes[0].spec));
-    world.pass(
-        0..1,
-        Pattern {
-            is_read: true,
-            ..Pattern::DATABASE
-        },
-        40 * KIB,
-    );
+    world.pass(0..1, Pattern::DATABASE.reading(), 40 * KIB);
     assert!(world.take_latencies(0)[2] < 20 * MILLISECOND);
     assert_eq!(world.status(0).behind, [ReplicaId(3)]);
 }
@@ -405,10 +370,8 @@ fn a_rebuild_on_a_full_link_comes_close_enough_to_be_promoted() {
         world.cluster.kill(2);
         world.start(0..1, pattern, u64::MAX);
         world.add_learners();
-        let promote: Command = Command::ChangeMembers {
-            group: world.volumes[0].spec.group,
-            change: MemberChange::Promote(ReplicaId(4)),
-        };
+        let promote: Command =
+            commands::change_members(world.volumes[0].spec.group, MemberChange::Promote(ReplicaId(4)));
         // As often as an engine asks.
         while let Err(refusal) = world.cluster.command(0, promote.clone()) {
             assert!(world.cluster.bytes_sent(0, 3) < 320 * MIB, "{pattern:?}: {refusal:?}");

@@ -7,9 +7,9 @@ use cairn_api::block::{BlockError, BlockOp, BlockReply, Tag};
 use cairn_api::ids::GroupId;
 use cairn_core::event::{DeviceId, GroupSpec};
 
-use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_device};
 
 /// Bytes of each write.
 const LENGTH: u32 = 256 << 10;
@@ -46,41 +46,17 @@ fn check(cluster: &mut Cluster, node: usize, device: DeviceId, written: &[u64]) 
 }
 
 fn fill(seed: u64) {
-    let mut cluster = Cluster::new(Setup {
-        disk_bytes: 50 << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(seed)
-    });
-    let spec = cluster.spec(VOLUME, 64 << 8, 3);
-    cluster.create(&spec);
-    let device = cluster.open(0, &spec);
+    let (mut cluster, spec, device) = with_device(Setup::new(seed).with_small_disks(50), 64 << 8, 3);
     let written = write_until_refused(&mut cluster, device);
     check(&mut cluster, 0, device, &written);
     // Trims need no payload; a write is still refused, and a reader elsewhere is served.
-    assert_eq!(
-        cluster.call(
-            0,
-            device,
-            BlockOp::Trim {
-                offset: 40 << 20,
-                length: 1 << 20
-            }
-        ),
-        Ok(BlockReply::Done)
-    );
-    let again = BlockOp::Write {
-        offset: 60 << 20,
-        data: Bytes::from(vec![0xEE; 1 << 20]),
-    };
+    cluster.perform(0, device, ops::trim(40 << 20, 1 << 20));
+    let again = ops::write(60 << 20, vec![0xEE; 1 << 20]);
     assert_eq!(cluster.call(0, device, again), Err(BlockError::NoSpace));
     let reader = cluster.open(2, &spec);
     check(&mut cluster, 2, reader, &written);
     cluster.quiesce(&spec);
-    for node in 0..3 {
-        cluster.crash(node);
-        cluster.start(node);
-    }
-    cluster.await_recovery();
+    cluster.restart_in_turn(0..3);
     cluster.run(Duration::from_secs(4));
     let device = cluster.open(1, &spec);
     check(&mut cluster, 1, device, &written);
@@ -98,14 +74,7 @@ fn a_full_disk_refuses_writes_and_serves_reads() {
 #[test]
 fn a_full_disk_that_has_grown_takes_writes_also_after_power_failures() {
     for (seed, size_bytes) in [(520, 128 << 20), (521, 400 << 20), (522, 2 << 30)] {
-        let mut cluster: Cluster = Cluster::new(Setup {
-            disk_bytes: 50 << 20,
-            segment_bytes: 2 << 20,
-            ..Setup::new(seed)
-        });
-        let spec: GroupSpec = cluster.spec(VOLUME, 64 << 8, 3);
-        cluster.create(&spec);
-        let device: DeviceId = cluster.open(0, &spec);
+        let (mut cluster, spec, device) = with_device(Setup::new(seed).with_small_disks(50), 64 << 8, 3);
         let mut written: Vec<u64> = write_until_refused(&mut cluster, device);
         for round in 0..8 {
             for node in 0..3 {
@@ -125,11 +94,7 @@ fn a_full_disk_that_has_grown_takes_writes_also_after_power_failures() {
             assert_eq!(reply, Ok(BlockReply::Done), "write {write} of seed {seed}");
             written.push(write);
         }
-        for node in 0..3 {
-            cluster.crash(node);
-            cluster.start(node);
-        }
-        cluster.await_recovery();
+        cluster.restart_in_turn(0..3);
         cluster.run(Duration::from_secs(4));
         let device: DeviceId = cluster.open(2, &spec);
         check(&mut cluster, 2, device, &written);
@@ -139,25 +104,10 @@ fn a_full_disk_that_has_grown_takes_writes_also_after_power_failures() {
 #[test]
 fn failovers_on_a_full_disk_go_on_for_long() {
     // Elections, attachments and trims write records without payload: a reserve must last for them.
-    let mut cluster = Cluster::new(Setup {
-        disk_bytes: 50 << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(510)
-    });
-    let spec = cluster.spec(VOLUME, 64 << 8, 3);
-    cluster.create(&spec);
-    let device = cluster.open(0, &spec);
+    let (mut cluster, spec, device) = with_device(Setup::new(510).with_small_disks(50), 64 << 8, 3);
     for i in 0..200_u64 {
         let data = Bytes::from(vec![1; 256 << 10]);
-        if cluster.call(
-            0,
-            device,
-            BlockOp::Write {
-                offset: i * (256 << 10),
-                data,
-            },
-        ) == Err(BlockError::NoSpace)
-        {
+        if cluster.call(0, device, ops::write(i * (256 << 10), data)) == Err(BlockError::NoSpace) {
             break;
         }
     }
@@ -165,19 +115,11 @@ fn failovers_on_a_full_disk_go_on_for_long() {
         let leader = cluster.await_leader(VOLUME, Duration::from_secs(20));
         cluster.crash(leader);
         cluster.run(Duration::from_millis(500));
-        cluster.start(leader);
-        cluster.await_recovery();
+        cluster.recover(leader);
         cluster.run(Duration::from_secs(3));
         let node = round % 3;
         let device = cluster.open(node, &spec);
-        let bytes = read_bytes(cluster.call(
-            node,
-            device,
-            BlockOp::Read {
-                offset: 0,
-                length: 4096,
-            },
-        ));
+        let bytes = cluster.read(node, device, 0, 4096);
         assert!(bytes.iter().all(|byte| *byte == 1), "round {round}");
         cluster.close(node, device);
     }
@@ -190,13 +132,8 @@ const DATABASE: u64 = 4 << 20;
 #[test]
 fn blocks_that_exist_are_overwritten_and_trimmed_on_a_full_disk() {
     for seed in 520..523 {
-        let mut cluster = Cluster::new(Setup {
-            disk_bytes: 64 << 20,
-            segment_bytes: 2 << 20,
-            ..Setup::new(seed)
-        });
-        let database = cluster.spec(GroupId(3), DATABASE >> 12, 3);
-        cluster.create(&database);
+        let mut cluster = Cluster::new(Setup::new(seed).with_small_disks(64));
+        let database = cluster.create_group(GroupId(3), DATABASE >> 12, 3);
         let journal = cluster.open(1, &database);
         let write = |cluster: &mut Cluster, place: u64, byte: u8| {
             let data = Bytes::from(vec![byte; LENGTH as usize]);
@@ -207,8 +144,7 @@ fn blocks_that_exist_are_overwritten_and_trimmed_on_a_full_disk() {
         for place in 0..places {
             assert_eq!(write(&mut cluster, place, 1), Ok(BlockReply::Done));
         }
-        let logs = cluster.spec(VOLUME, 64 << 8, 3);
-        cluster.create(&logs);
+        let logs = cluster.create_group(VOLUME, 64 << 8, 3);
         let device = cluster.open(0, &logs);
         let written = write_until_refused(&mut cluster, device);
         // Many times what would still fit.
@@ -223,10 +159,7 @@ fn blocks_that_exist_are_overwritten_and_trimmed_on_a_full_disk() {
         }
         let offset = 0;
         let length = written.len() as u64 / 2 * u64::from(LENGTH);
-        assert_eq!(
-            cluster.call(0, device, BlockOp::Trim { offset, length }),
-            Ok(BlockReply::Done)
-        );
+        cluster.perform(0, device, BlockOp::Trim { offset, length });
         assert!(
             !write_until_refused(&mut cluster, device).is_empty(),
             "what was trimmed is room again"
@@ -241,15 +174,10 @@ fn blocks_that_exist_are_overwritten_and_trimmed_on_a_full_disk() {
 #[test]
 fn many_writers_that_fill_the_disks_are_all_answered() {
     for seed in 530..536 {
-        let mut cluster = Cluster::new(Setup {
-            disk_bytes: 64 << 20,
-            segment_bytes: 2 << 20,
-            ..Setup::new(seed)
-        });
+        let mut cluster = Cluster::new(Setup::new(seed).with_small_disks(64));
         let volumes: Vec<_> = (0..3_u64)
             .map(|number| {
-                let spec = cluster.spec(GroupId(2 + number), 64 << 8, 3);
-                cluster.create(&spec);
+                let spec = cluster.create_group(GroupId(2 + number), 64 << 8, 3);
                 let node = usize::try_from(number).unwrap();
                 let device = cluster.open(node, &spec);
                 (node, device, spec)
@@ -301,14 +229,9 @@ fn long_writes_at_once_leave_the_reserve_alone() {
         (553, 3, 1, 32),
         (554, 3, 8, 4),
     ] {
-        let mut cluster = Cluster::new(Setup {
-            disk_bytes: 96 << 20,
-            segment_bytes: 2 << 20,
-            ..Setup::new(seed)
-        });
+        let mut cluster = Cluster::new(Setup::new(seed).with_small_disks(96));
         let open = |number: u64| {
-            let spec: GroupSpec = cluster.spec(GroupId(2 + number), 256 << 8, replicas);
-            cluster.create(&spec);
+            let spec = cluster.create_group(GroupId(2 + number), 256 << 8, replicas);
             (cluster.open(0, &spec), spec)
         };
         let (devices, specs): (Vec<DeviceId>, Vec<GroupSpec>) = (0..volumes).map(open).unzip();
@@ -345,26 +268,16 @@ fn long_writes_at_once_leave_the_reserve_alone() {
 #[test]
 fn a_replica_catches_up_though_both_states_do_not_fit() {
     for seed in 540..544 {
-        let mut setup = Setup {
-            disk_bytes: 128 << 20,
-            segment_bytes: 2 << 20,
-            ..Setup::new(seed)
-        };
+        let mut setup = Setup::new(seed).with_small_disks(128);
         setup.limits.log_kept_max = 40;
         let mut cluster = Cluster::new(setup);
         let blocks = 60 << 8;
-        let spec = cluster.spec(VOLUME, blocks, 3);
-        cluster.create(&spec);
+        let spec = cluster.create_group(VOLUME, blocks, 3);
         let device = cluster.open(0, &spec);
         let writes = blocks / u64::from(LENGTH >> 12);
         let rewrite = |cluster: &mut Cluster, byte: u8| {
             for write in 0..writes {
-                let data = Bytes::from(vec![byte; LENGTH as usize]);
-                let offset = offset_of(write);
-                assert_eq!(
-                    cluster.call(0, device, BlockOp::Write { offset, data }),
-                    Ok(BlockReply::Done)
-                );
+                cluster.write(0, device, offset_of(write), vec![byte; LENGTH as usize]);
             }
         };
         rewrite(&mut cluster, 1);
@@ -374,24 +287,15 @@ fn a_replica_catches_up_though_both_states_do_not_fit() {
         for byte in 2..5 {
             rewrite(&mut cluster, byte);
         }
-        cluster.start(away);
-        cluster.await_recovery();
-        let spec_of = spec.clone();
-        let level = cluster.quiesce(&spec_of);
+        cluster.recover(away);
+        let level = cluster.quiesce(&spec);
         assert_eq!(level.len(), 3, "seed {seed}: {}", cluster.describe_space());
         // It counts like any other: with one of the others gone the volume goes on, and shows the last of what was written.
         let other = (1..3).find(|node| *node != away).unwrap();
         cluster.crash(other);
         rewrite(&mut cluster, 9);
         let reader = cluster.open(away, &spec);
-        let bytes = read_bytes(cluster.call(
-            away,
-            reader,
-            BlockOp::Read {
-                offset: offset_of(writes - 1),
-                length: LENGTH,
-            },
-        ));
+        let bytes = cluster.read(away, reader, offset_of(writes - 1), LENGTH);
         assert!(bytes.iter().all(|byte| *byte == 9), "seed {seed}");
     }
 }

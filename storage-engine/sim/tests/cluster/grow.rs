@@ -4,36 +4,28 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply};
-use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_api::ids::SnapshotId;
 use cairn_api::limits::VolumeLimits;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{Command, CommandError, CommandReply, GroupSpec};
-use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_volume};
+
 const BLOCKS: u64 = 300;
 const LARGER: u64 = 700;
 
 fn cluster(seed: u64) -> (Cluster, GroupSpec) {
-    let mut cluster = Cluster::new(Setup::new(seed));
-    let spec = cluster.spec(VOLUME, BLOCKS, 3);
-    cluster.create(&spec);
-    (cluster, spec)
+    with_volume(Setup::new(seed), BLOCKS, 3)
 }
 
 fn write(block: u64) -> BlockOp {
     let data = Bytes::from(vec![u8::try_from(block % 251).unwrap() + 1; BLOCK_BYTES as usize]);
-    BlockOp::Write {
-        offset: block * BLOCK_BYTES,
-        data,
-    }
+    ops::write(block * BLOCK_BYTES, data)
 }
 
 fn read(block: u64) -> BlockOp {
-    BlockOp::Read {
-        offset: block * BLOCK_BYTES,
-        length: BLOCK_BYTES as u32,
-    }
+    ops::read(block * BLOCK_BYTES, BLOCK_BYTES as u32)
 }
 
 fn resize(cluster: &mut Cluster, size_blocks: u64) -> Result<CommandReply, CommandError> {
@@ -49,14 +41,14 @@ fn tell(cluster: &mut Cluster, node: usize, size_blocks: u64) {
         size_bytes: size_blocks * BLOCK_BYTES,
         limits: VolumeLimits::default(),
     };
-    assert_eq!(cluster.command(node, update), Ok(CommandReply::Done));
+    cluster.execute(node, update);
 }
 
 #[test]
 fn an_open_device_uses_what_is_new_once_the_entry_is_applied() {
     let (mut cluster, spec) = cluster(1);
     let device = cluster.open(1, &spec);
-    assert_eq!(cluster.call(1, device, write(BLOCKS - 1)), Ok(BlockReply::Done));
+    cluster.perform(1, device, write(BLOCKS - 1));
     let beyond = cluster.call(1, device, write(BLOCKS));
     assert!(matches!(beyond, Err(BlockError::OutOfRange { .. })), "{beyond:?}");
     // The gateway knows first: the request waits for the group.
@@ -112,17 +104,10 @@ fn the_size_survives_power_cuts_and_the_log_of_a_follower_that_was_away() {
     cluster.crash(away);
     assert_eq!(resize(&mut cluster, LARGER), Ok(CommandReply::Done));
     let device = cluster.open_sized(leader, &spec, LARGER);
-    assert_eq!(cluster.call(leader, device, write(LARGER - 1)), Ok(BlockReply::Done));
-    cluster.start(away);
-    cluster.await_recovery();
+    cluster.perform(leader, device, write(LARGER - 1));
+    cluster.recover(away);
     cluster.quiesce(&spec);
-    for node in 0..3 {
-        cluster.crash(node);
-    }
-    for node in 0..3 {
-        cluster.start(node);
-    }
-    cluster.await_recovery();
+    cluster.restart_together(0..3);
     cluster.quiesce(&spec);
     for node in 0..3 {
         let status = cluster.status(node, VOLUME);
@@ -146,7 +131,7 @@ fn a_snapshot_keeps_its_size() {
     assert!(matches!(made, Ok(CommandReply::Committed(_))), "{made:?}");
     assert_eq!(resize(&mut cluster, LARGER), Ok(CommandReply::Done));
     tell(&mut cluster, 1, LARGER);
-    assert_eq!(cluster.call(1, device, write(LARGER - 1)), Ok(BlockReply::Done));
+    cluster.perform(1, device, write(LARGER - 1));
     let past = cluster.open_as(1, &spec, BLOCKS, Some(snapshot));
     assert_eq!(read_bytes(cluster.call(1, past, read(BLOCKS - 1)))[0], 0);
     let beyond = cluster.call(1, past, read(BLOCKS));
@@ -162,9 +147,7 @@ fn a_snapshot_keeps_its_size() {
 fn a_size_that_the_log_has_forgotten_comes_with_the_state() {
     let mut setup = Setup::new(5);
     setup.limits.log_kept_max = 20;
-    let mut cluster = Cluster::new(setup);
-    let spec = cluster.spec(VOLUME, BLOCKS, 3);
-    cluster.create(&spec);
+    let (mut cluster, spec) = with_volume(setup, BLOCKS, 3);
     let leader = cluster.await_leader(VOLUME, Duration::from_secs(10));
     let away = (leader + 1) % 3;
     let device = cluster.open(leader, &spec);
@@ -173,7 +156,7 @@ fn a_size_that_the_log_has_forgotten_comes_with_the_state() {
     assert_eq!(resize(&mut cluster, LARGER), Ok(CommandReply::Done));
     tell(&mut cluster, leader, LARGER);
     for block in LARGER - 100..LARGER {
-        assert_eq!(cluster.call(leader, device, write(block)), Ok(BlockReply::Done));
+        cluster.perform(leader, device, write(block));
     }
     cluster.run(Duration::from_secs(1));
     let first = cluster.status(leader, VOLUME).first;
@@ -182,8 +165,7 @@ fn a_size_that_the_log_has_forgotten_comes_with_the_state() {
         "the log begins at {first}: it still has the entry"
     );
     for _ in 0..2 {
-        cluster.start(away);
-        cluster.await_recovery();
+        cluster.recover(away);
         cluster.quiesce(&spec);
         let status = cluster.status(away, VOLUME);
         assert_eq!((status.size_blocks, status.spec.size_blocks), (LARGER, BLOCKS));

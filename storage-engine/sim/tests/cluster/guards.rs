@@ -7,21 +7,17 @@ use bytes::Bytes;
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_core::event::{Command, CommandError, CommandReply, Role};
 
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
-use cairn_sim::workload::Workload;
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_load};
 
 /// Entries are applied on a replica only when they are durable there. The leader's disk is so slow that the followers
 /// commit long before it: it must not acknowledge from memory, and what it applied must be there after a crash.
 #[test]
 fn nothing_is_applied_before_it_is_durable_here() {
     for seed in 700..703 {
-        let mut cluster = Cluster::new(Setup::new(seed));
-        let spec = cluster.spec(VOLUME, 400, 3);
-        cluster.create(&spec);
+        let (mut cluster, mut load) = with_load(Setup::new(seed), 400, 3);
         let leader = cluster.leader(VOLUME).unwrap();
-        let mut load = Workload::new(spec.clone(), seed);
         load.open(&mut cluster, leader);
         load.run(&mut cluster, 500 * MILLISECOND);
         cluster.nodes[leader].write_latency = Some((20 * MILLISECOND, 60 * MILLISECOND));
@@ -34,13 +30,10 @@ fn nothing_is_applied_before_it_is_durable_here() {
         load.drain(&mut cluster, 20 * SECOND);
         cluster.crash(leader);
         load.drop_crashed(&cluster);
-        cluster.start(leader);
-        cluster.await_recovery();
+        cluster.recover(leader);
         load.open(&mut cluster, leader);
         load.run(&mut cluster, 8 * SECOND);
-        load.drain(&mut cluster, 20 * SECOND);
-        load.verify_all(&mut cluster, 0);
-        cluster.quiesce(&spec);
+        load.drain_and_verify(&mut cluster, 20 * SECOND);
     }
 }
 
@@ -49,10 +42,7 @@ fn nothing_is_applied_before_it_is_durable_here() {
 #[test]
 fn rejected_appends_neither_panic_nor_loop() {
     for seed in 710..713 {
-        let mut cluster = Cluster::new(Setup::new(seed));
-        let spec = cluster.spec(VOLUME, 400, 3);
-        cluster.create(&spec);
-        let mut load = Workload::new(spec.clone(), seed);
+        let (mut cluster, mut load) = with_load(Setup::new(seed), 400, 3);
         load.open(&mut cluster, 0);
         for round in 0..6 {
             load.run(&mut cluster, 300 * MILLISECOND);
@@ -65,9 +55,7 @@ fn rejected_appends_neither_panic_nor_loop() {
             cluster.heal();
         }
         load.run(&mut cluster, 3 * SECOND);
-        load.drain(&mut cluster, 30 * SECOND);
-        load.verify_all(&mut cluster, 0);
-        cluster.quiesce(&spec);
+        load.drain_and_verify(&mut cluster, 30 * SECOND);
     }
 }
 
@@ -76,8 +64,7 @@ fn rejected_appends_neither_panic_nor_loop() {
 fn a_restarted_replica_does_not_vote_at_once() {
     for seed in 720..728 {
         let mut cluster = Cluster::new(Setup::new(seed));
-        let spec = cluster.spec(VOLUME, 64, 3);
-        cluster.create(&spec);
+        cluster.create_group(VOLUME, 64, 3);
         cluster.run(Duration::from_secs(3));
         let leader = cluster.leader(VOLUME).unwrap();
         let (voter, candidate) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -118,18 +105,13 @@ fn a_new_group_elects_its_first_leader_fast() {
 #[test]
 fn payload_stays_with_its_entry() {
     for seed in 740..742 {
-        let mut cluster = Cluster::new(Setup::new(seed));
-        let spec = cluster.spec(VOLUME, 4000, 3);
-        cluster.create(&spec);
-        let mut load = Workload::new(spec.clone(), seed);
+        let (mut cluster, mut load) = with_load(Setup::new(seed), 4000, 3);
         load.blocks_max = 256;
         load.mix.write = 70;
         load.open(&mut cluster, 0);
         load.clients[0].depth = 32;
         load.run(&mut cluster, 400 * MILLISECOND);
-        load.drain(&mut cluster, 20 * SECOND);
-        load.verify_all(&mut cluster, 0);
-        cluster.quiesce(&spec);
+        load.drain_and_verify(&mut cluster, 20 * SECOND);
     }
 }
 
@@ -137,27 +119,16 @@ fn payload_stays_with_its_entry() {
 fn commands_of_the_meta_group_arrive_in_order_on_every_member() {
     for seed in 750..754 {
         let mut cluster = Cluster::new(Setup::new(seed));
-        let meta = cluster.spec(GroupId::META, 0, 3);
-        cluster.create(&meta);
+        cluster.create_group(GroupId::META, 0, 3);
         for node in 0..3 {
-            let start = Command::StartApply {
-                group: GroupId::META,
-                applied: LogIndex(0),
-            };
-            assert_eq!(cluster.command(node, start), Ok(CommandReply::Done));
+            cluster.execute(node, commands::start_apply(LogIndex(0)));
         }
         let mut committed: BTreeMap<u64, Bytes> = BTreeMap::new();
         for i in 0..60_u32 {
             let data = Bytes::from(vec![i as u8 + 1; 1 + (i as usize * 977) % 20_000]);
             loop {
                 let leader = cluster.await_leader(GroupId::META, Duration::from_secs(10));
-                match cluster.command(
-                    leader,
-                    Command::Propose {
-                        group: GroupId::META,
-                        data: data.clone(),
-                    },
-                ) {
+                match cluster.command(leader, commands::propose(data.clone())) {
                     Ok(CommandReply::Committed(index)) => {
                         committed.insert(index.get(), data);
                         let handed = cluster.nodes[leader].applied.iter().any(|(_, at, _)| *at == index);
@@ -183,37 +154,20 @@ fn commands_of_the_meta_group_arrive_in_order_on_every_member() {
 }
 
 fn restart_and_check(cluster: &mut Cluster, committed: &BTreeMap<u64, Bytes>) {
-    for node in 0..3 {
-        cluster.crash(node);
-        cluster.start(node);
-    }
-    cluster.await_recovery();
+    cluster.restart_in_turn(0..3);
     // Each state machine says how far it is: what follows comes again, and nothing before.
     let resume = *committed.keys().nth(30).unwrap();
     for node in 0..3 {
-        let start = Command::StartApply {
-            group: GroupId::META,
-            applied: LogIndex(resume),
-        };
-        assert_eq!(cluster.command(node, start), Ok(CommandReply::Done));
+        cluster.execute(node, commands::start_apply(LogIndex(resume)));
     }
     let leader = cluster.await_leader(GroupId::META, Duration::from_secs(10));
     cluster.run(Duration::from_secs(2));
-    assert_eq!(
-        cluster.command(leader, Command::ReadBarrier(GroupId::META)),
-        Ok(CommandReply::Done)
-    );
+    cluster.execute(leader, Command::ReadBarrier(GroupId::META));
     check_applied(cluster, committed, resume);
     let follower = (leader + 1) % 3;
     let status = cluster.status(follower, GroupId::META);
     assert_eq!(status.role, Role::Follower);
-    let refused = cluster.command(
-        follower,
-        Command::Propose {
-            group: GroupId::META,
-            data: Bytes::from_static(b"x"),
-        },
-    );
+    let refused = cluster.command(follower, commands::propose(Bytes::from_static(b"x")));
     assert!(
         matches!(refused, Err(CommandError::NotLeader { leader: Some(_) })),
         "{refused:?}"

@@ -2,27 +2,14 @@
 
 use std::time::Duration;
 
-use cairn_api::block::{BlockOp, BlockReply};
-use cairn_api::history::Point;
 use cairn_api::ids::GroupId;
-use cairn_core::event::HistoryStep;
 use cairn_core::event::{Command, DeviceId, GroupSpec};
-use cairn_sim::cluster::{Cluster, MILLISECOND, Setup};
+use cairn_sim::cluster::{Cluster, MILLISECOND, Setup, commands, ops};
 
 const VOLUME: GroupId = GroupId(2000);
 
 fn write(cluster: &mut Cluster, node: usize, device: DeviceId) {
-    assert_eq!(
-        cluster.call(
-            node,
-            device,
-            BlockOp::Write {
-                offset: 0,
-                data: vec![7; 4096].into()
-            }
-        ),
-        Ok(BlockReply::Done)
-    );
+    cluster.write(node, device, 0, vec![7; 4096]);
 }
 
 fn hibernating(cluster: &Cluster) -> usize {
@@ -36,14 +23,10 @@ fn hibernating(cluster: &Cluster) -> usize {
 
 /// A volume that is attached at a node, and has not been used for a while. Node 3 has no replica.
 fn attached(seed: u64, node: usize, idle_ticks: u32) -> (Cluster, DeviceId) {
-    let mut setup: Setup = Setup {
-        nodes: 4,
-        ..Setup::new(seed)
-    };
+    let mut setup: Setup = Setup::new(seed).with_nodes(4);
     setup.timing.idle_ticks = idle_ticks;
     let mut cluster: Cluster = Cluster::new(setup);
-    let spec: GroupSpec = cluster.spec(VOLUME, 16, 3);
-    cluster.create(&spec);
+    let spec = cluster.create_group(VOLUME, 16, 3);
     let device: DeviceId = cluster.open(node, &spec);
     write(&mut cluster, node, device);
     cluster.run(Duration::from_millis(6000 + seed * 7 % 150));
@@ -78,14 +61,14 @@ fn failover_takes_no_longer_from_hibernation() {
 fn an_attached_volume_wakes_before_many_unused_ones() {
     let (mut cluster, _) = attached(1, 3, 20);
     for number in 2..300 {
-        cluster.create(&cluster.spec(GroupId(number), 16, 3));
+        cluster.create_group(GroupId(number), 16, 3);
     }
     cluster.run(Duration::from_secs(3));
     assert_eq!((cluster.leader(VOLUME), hibernating(&cluster)), (Some(0), 3));
     cluster.crash(3);
     cluster.crash(0);
     assert!(cluster.run_until(Duration::from_millis(1100), |cluster| hibernating(cluster) == 0));
-    assert!(cluster.nodes[1].core.as_ref().unwrap().is_hibernating(GroupId(299)));
+    assert!(cluster.nodes[1].running_core().is_hibernating(GroupId(299)));
     cluster.await_leader(GroupId(299), Duration::from_secs(5));
 }
 
@@ -101,16 +84,7 @@ fn an_attachment_is_kept_without_waking_anybody() {
 fn a_volume_that_is_only_read_stays_awake() {
     let (mut cluster, device) = attached(3, 0, 20);
     for _ in 0..30 {
-        cluster
-            .call(
-                0,
-                device,
-                BlockOp::Read {
-                    offset: 0,
-                    length: 4096,
-                },
-            )
-            .unwrap();
+        cluster.call(0, device, ops::read(0, 4096)).unwrap();
         cluster.run(Duration::from_millis(300));
         assert_eq!(hibernating(&cluster), 0);
     }
@@ -140,16 +114,7 @@ fn only_a_point_that_is_needed_wakes_a_volume() {
     let (mut cluster, _) = attached(6, 3, 20);
     for (unix_s, wakes) in [(6000, true), (6060, false)] {
         for node in 0..3 {
-            cluster.start_command(
-                node,
-                Command::History(
-                    VOLUME,
-                    HistoryStep::TakePoint {
-                        point: Point { unix_s, tag: 0 },
-                        rollouts: Vec::new(),
-                    },
-                ),
-            );
+            cluster.start_command(node, Command::History(VOLUME, commands::take_point(unix_s)));
         }
         assert_eq!(
             cluster.run_until(Duration::from_secs(1), |cluster| hibernating(cluster) < 3),

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use cairn_api::ids::{GroupId, ReplicaId, Term};
+use cairn_api::ids::{ReplicaId, Term};
 use cairn_core::Core;
 use cairn_core::event::{Command, CommandId, CommandReply, GroupSpec};
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
 use cairn_sim::workload::Workload;
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_load};
+
 const FOREVER: u64 = 3600 * SECOND;
 
 /// Three replicas on four nodes, and a client on this one.
@@ -21,13 +22,7 @@ struct Scene {
 
 impl Scene {
     fn new(seed: u64, client: usize) -> Self {
-        let mut cluster: Cluster = Cluster::new(Setup {
-            nodes: 4,
-            ..Setup::new(seed)
-        });
-        let spec = cluster.spec(VOLUME, 400, 3);
-        cluster.create(&spec);
-        let mut load: Workload = Workload::new(spec, seed);
+        let (mut cluster, mut load) = with_load(Setup::new(seed).with_nodes(4), 400, 3);
         load.blocks_max = 4;
         load.open(&mut cluster, client);
         load.run(&mut cluster, SECOND);

@@ -5,17 +5,18 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::block::BlockOp;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, ScrubRequest, SpaceStatus};
 use cairn_format::anchor::ANCHOR_OFFSETS;
 use cairn_format::directory::Directory;
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, ops};
 use cairn_sim::disk::Lie;
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_volume};
+
 const LEAF: u64 = 512;
 const PATTERNS: u8 = 251;
 /// A fraction of every map here.
@@ -45,9 +46,7 @@ impl Disk {
             ..Setup::new(seed)
         };
         (setup.limits.map_bytes_max, setup.limits.scrub.bytes_per_s) = (map_bytes_max, 0);
-        let mut cluster: Cluster = Cluster::new(setup);
-        let spec: GroupSpec = cluster.spec(VOLUME, leaves * LEAF, 1);
-        cluster.create(&spec);
+        let (mut cluster, spec) = with_volume(setup, leaves * LEAF, 1);
         let mut disk: Self = Self {
             device: cluster.open(0, &spec),
             model: vec![0; spec.size_blocks as usize],
@@ -61,7 +60,7 @@ impl Disk {
     }
 
     fn change(&mut self, blocks: Range<u64>, pattern: u8, op: BlockOp) {
-        assert_eq!(self.cluster.call(0, self.device, op), Ok(BlockReply::Done));
+        self.cluster.perform(0, self.device, op);
         self.model[blocks.start as usize..blocks.end as usize].fill(pattern);
     }
 
@@ -89,11 +88,7 @@ impl Disk {
     fn read(&mut self, blocks: impl Iterator<Item = u64>) -> u64 {
         let before: u64 = self.cluster.nodes[0].disk.reads;
         for lba in blocks {
-            let read: BlockOp = BlockOp::Read {
-                offset: lba * BLOCK_BYTES,
-                length: BLOCK_SIZE,
-            };
-            let found: Bytes = read_bytes(self.cluster.call(0, self.device, read));
+            let found = self.cluster.read(0, self.device, lba * BLOCK_BYTES, BLOCK_SIZE);
             self.check(lba, 1, &found);
         }
         self.cluster.nodes[0].disk.reads - before
@@ -110,7 +105,7 @@ impl Disk {
     }
 
     fn checkpoint(&mut self) {
-        assert_eq!(self.cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
+        self.cluster.execute(0, Command::Checkpoint);
         self.cluster.run(Duration::from_millis(200));
     }
 
@@ -122,11 +117,10 @@ impl Disk {
     fn restart(&mut self) -> u64 {
         self.cluster.crash(0);
         let before: u64 = self.cluster.nodes[0].disk.reads;
-        self.cluster.start(0);
-        self.cluster.await_recovery();
+        self.cluster.recover(0);
         let reads: u64 = self.cluster.nodes[0].disk.reads - before;
         self.device = self.cluster.open(0, &self.spec);
-        assert_eq!(self.cluster.call(0, self.device, BlockOp::Flush), Ok(BlockReply::Done));
+        self.cluster.perform(0, self.device, BlockOp::Flush);
         reads
     }
 
@@ -136,11 +130,7 @@ impl Disk {
         let written: usize = self.model.iter().filter(|pattern| **pattern != 0).count();
         assert_eq!(self.cluster.space_of(0).live_blocks, written as u64);
         for number in 0..self.spec.size_blocks / 256 {
-            let read: BlockOp = BlockOp::Read {
-                offset: number << 20,
-                length: 1 << 20,
-            };
-            let found: Bytes = read_bytes(self.cluster.call(0, self.device, read));
+            let found = self.cluster.read(0, self.device, number << 20, 1 << 20);
             self.check(number * 256, 256, &found);
         }
         assert_eq!(self.cluster.space_of(0).live_blocks, written as u64);
@@ -157,7 +147,7 @@ fn most_random_overwrites_neither_read_nor_write_a_page() {
     let mut pages: BTreeSet<(u64, u16)> = BTreeSet::new();
     for _ in 0..WRITES / 10 {
         disk.overwrite(10);
-        let map = disk.cluster.nodes[0].core.as_ref().unwrap().map(VOLUME).unwrap();
+        let map = disk.cluster.nodes[0].block_map(VOLUME);
         pages.extend(map.pages().map(|page| (page.block, page.at)));
     }
     let read: u64 = disk.cluster.space_of(0).map_pages_read - read_before;
@@ -221,8 +211,9 @@ fn a_database_page_in_several_runs_is_read_without_loading_its_leaf() {
     let blocks_read = |disk: &mut Disk, slot: u64, blocks: u32| {
         let before: u64 = disk.cluster.nodes[0].disk.bytes_read;
         for lba in (1..LEAVES).map(|leaf| leaf * LEAF + slot) {
-            let (offset, length): (u64, u32) = (lba * BLOCK_BYTES, blocks * BLOCK_SIZE);
-            let found: Bytes = read_bytes(disk.cluster.call(0, disk.device, BlockOp::Read { offset, length }));
+            let found = disk
+                .cluster
+                .read(0, disk.device, lba * BLOCK_BYTES, blocks * BLOCK_SIZE);
             disk.check(lba, blocks, &found);
         }
         (disk.cluster.nodes[0].disk.bytes_read - before) / BLOCK_BYTES
@@ -259,25 +250,10 @@ fn a_long_trim_is_applied_over_several_turns() {
     let mut disk: Disk = Disk::new(8, 256, 0);
     disk.overwrite(40_000);
     let all: u64 = disk.spec.size_blocks;
-    disk.cluster.submit(
-        0,
-        disk.device,
-        BlockOp::Trim {
-            offset: 0,
-            length: all * BLOCK_BYTES,
-        },
-    );
+    disk.cluster.submit(0, disk.device, ops::trim(0, all * BLOCK_BYTES));
     let mut seen: BTreeSet<u64> = BTreeSet::new();
     disk.cluster.run_until(Duration::from_millis(30), |cluster| {
-        seen.insert(
-            cluster.nodes[0]
-                .core
-                .as_ref()
-                .unwrap()
-                .map(VOLUME)
-                .unwrap()
-                .allocated_blocks(),
-        );
+        seen.insert(cluster.nodes[0].block_map(VOLUME).allocated_blocks());
         false
     });
     assert_eq!(seen, BTreeSet::from([0, all / 2, all]));
@@ -419,7 +395,7 @@ fn a_corrupt_chunk_of_the_directory_is_reported_by_an_export_and_replaced_by_a_s
     let scrub: Command = Command::Scrub(ScrubRequest::Begin {
         bytes_per_s: Some(1 << 30),
     });
-    assert_eq!(disk.cluster.command(0, scrub), Ok(CommandReply::Done));
+    disk.cluster.execute(0, scrub);
     disk.cluster.run(Duration::from_secs(2));
     assert_eq!(doubts(&disk), [""; 0]);
     disk.restart();
@@ -434,10 +410,7 @@ fn a_volume_that_is_dropped_with_patches_frees_every_block() {
     disk.cluster.close(0, disk.device);
     // This one keeps the map until it ends.
     disk.cluster.start_command(0, Command::Checkpoint);
-    assert_eq!(
-        disk.cluster.command(0, Command::DropGroup(VOLUME)),
-        Ok(CommandReply::Done)
-    );
+    disk.cluster.execute(0, Command::DropGroup(VOLUME));
     disk.cluster.run(Duration::from_secs(2));
     assert_eq!((disk.cluster.space_of(0).live_blocks, disk.directory()), (0, None));
 }
@@ -451,15 +424,7 @@ fn scrubbing_and_a_status_request_walk_a_map_in_steps() {
     cluster.create(&spec);
     let device: DeviceId = cluster.open(0, &spec);
     cluster
-        .call(
-            0,
-            device,
-            BlockOp::WriteZeroes {
-                offset,
-                length,
-                no_hole: true,
-            },
-        )
+        .call(0, device, ops::write_zeroes(offset, length, true))
         .unwrap();
     cluster.run(Duration::from_secs(2));
     let read_before: u64 = cluster.space_of(0).map_pages_read;
@@ -483,16 +448,7 @@ fn scrubbing_and_a_status_request_walk_a_map_in_steps() {
             }),
         )
         .unwrap();
-    let is_bloated = |cluster: &Cluster| {
-        cluster.nodes[0]
-            .core
-            .as_ref()
-            .unwrap()
-            .map(spec.group)
-            .unwrap()
-            .leaves_bytes() as u64
-            > 2 * LITTLE
-    };
+    let is_bloated = |cluster: &Cluster| cluster.nodes[0].block_map(spec.group).leaves_bytes() as u64 > 2 * LITTLE;
     assert!(!cluster.run_until(Duration::from_secs(15), is_bloated));
     assert!(
         matches!(cluster.command(0, Command::ScrubStatus), Ok(CommandReply::Scrub(status)) if status.last.is_some())

@@ -2,24 +2,16 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::block::{Allocation, BlockError, BlockOp, BlockReply};
 use cairn_api::ids::GroupId;
-use cairn_core::event::{Command, CommandReply, DeviceId};
+use cairn_core::event::{Command, DeviceId};
 
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, SECOND, Setup, read_bytes};
-use cairn_sim::workload::Workload;
+use cairn_sim::cluster::{Cluster, SECOND, Setup, ops, read_bytes};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_device, with_load, with_volume};
+
 const BLOCKS: u64 = 600;
-
-fn write(offset: u64, data: Vec<u8>) -> BlockOp {
-    BlockOp::Write {
-        offset,
-        data: Bytes::from(data),
-    }
-}
 
 /// Does the same to the device and to the model, and compares what is read.
 fn random_request(cluster: &mut Cluster, node: usize, device: DeviceId, model: &mut [u8], rng: &mut Rng) {
@@ -38,37 +30,23 @@ fn random_request(cluster: &mut Cluster, node: usize, device: DeviceId, model: &
             let byte = rng.draw() as u8;
             let data: Vec<u8> = (0..length).map(|i| byte.wrapping_add((i % 251) as u8)).collect();
             model[range].copy_from_slice(&data);
-            assert_eq!(cluster.call(node, device, write(offset, data)), Ok(BlockReply::Done));
+            cluster.write(node, device, offset, data);
         }
         4 => {
             let whole = (offset.div_ceil(4096) * 4096) as usize..((offset + length) / 4096 * 4096) as usize;
             if whole.start < whole.end {
                 model[whole].fill(0);
             }
-            assert_eq!(
-                cluster.call(node, device, BlockOp::Trim { offset, length }),
-                Ok(BlockReply::Done)
-            );
+            cluster.perform(node, device, BlockOp::Trim { offset, length });
         }
         5 => {
             model[range].fill(0);
-            let op = BlockOp::WriteZeroes {
-                offset,
-                length,
-                no_hole: rng.chance(50),
-            };
-            assert_eq!(cluster.call(node, device, op), Ok(BlockReply::Done));
+            let op = ops::write_zeroes(offset, length, rng.chance(50));
+            cluster.perform(node, device, op);
         }
-        6 => assert_eq!(cluster.call(node, device, BlockOp::Flush), Ok(BlockReply::Done)),
+        6 => cluster.perform(node, device, BlockOp::Flush),
         _ => {
-            let reply = cluster.call(
-                node,
-                device,
-                BlockOp::Read {
-                    offset,
-                    length: length as u32,
-                },
-            );
+            let reply = cluster.call(node, device, ops::read(offset, length as u32));
             assert!(read_bytes(reply) == model[range], "{length} bytes at {offset} differ");
         }
     }
@@ -77,9 +55,7 @@ fn random_request(cluster: &mut Cluster, node: usize, device: DeviceId, model: &
 #[test]
 fn every_gateway_agrees_with_a_vec_of_bytes() {
     for seed in 0..4 {
-        let mut cluster = Cluster::new(Setup::new(seed));
-        let spec = cluster.spec(VOLUME, BLOCKS, 3);
-        cluster.create(&spec);
+        let (mut cluster, spec) = with_volume(Setup::new(seed), BLOCKS, 3);
         if seed % 2 == 1 {
             cluster.encrypt(VOLUME, 0..0);
         }
@@ -95,14 +71,7 @@ fn every_gateway_agrees_with_a_vec_of_bytes() {
         }
         for node in 0..3 {
             let device = cluster.open(node, &spec);
-            let reply = cluster.call(
-                node,
-                device,
-                BlockOp::Read {
-                    offset: 0,
-                    length: model.len() as u32,
-                },
-            );
+            let reply = cluster.call(node, device, ops::read(0, model.len() as u32));
             assert!(read_bytes(reply) == model, "node {node} reads something else");
         }
         cluster.quiesce(&spec);
@@ -111,12 +80,7 @@ fn every_gateway_agrees_with_a_vec_of_bytes() {
 
 #[test]
 fn a_volume_of_one_replica_works_and_survives_a_crash() {
-    let mut cluster = Cluster::new(Setup {
-        nodes: 2,
-        ..Setup::new(11)
-    });
-    let spec = cluster.spec(VOLUME, BLOCKS, 1);
-    cluster.create(&spec);
+    let (mut cluster, spec) = with_volume(Setup::new(11).with_nodes(2), BLOCKS, 1);
     // Through the node without a replica: every request crosses a link.
     let device = cluster.open(1, &spec);
     let mut rng = Rng::new(11);
@@ -130,26 +94,13 @@ fn a_volume_of_one_replica_works_and_survives_a_crash() {
     for _ in 0..50 {
         random_request(&mut cluster, 1, device, &mut model, &mut rng);
     }
-    let reply = cluster.call(
-        1,
-        device,
-        BlockOp::Read {
-            offset: 0,
-            length: model.len() as u32,
-        },
-    );
+    let reply = cluster.call(1, device, ops::read(0, model.len() as u32));
     assert!(read_bytes(reply) == model);
 }
 
 #[test]
 fn five_replicas_work() {
-    let mut cluster = Cluster::new(Setup {
-        nodes: 5,
-        ..Setup::new(12)
-    });
-    let spec = cluster.spec(VOLUME, BLOCKS, 5);
-    cluster.create(&spec);
-    let mut load = Workload::new(spec.clone(), 12);
+    let (mut cluster, mut load) = with_load(Setup::new(12).with_nodes(5), BLOCKS, 5);
     load.open(&mut cluster, 3);
     load.run(&mut cluster, SECOND);
     cluster.crash(0);
@@ -160,17 +111,14 @@ fn five_replicas_work() {
     load.drain(&mut cluster, 20 * SECOND);
     assert!(load.history.acknowledged > 100);
     load.verify_all(&mut cluster, 0);
-    cluster.quiesce(&spec);
+    cluster.quiesce(&load.spec);
 }
 
 #[test]
 fn many_long_writes_at_once_are_served() {
-    let mut cluster = Cluster::new(Setup::new(13));
-    let spec = cluster.spec(VOLUME, 16 * 256, 3);
-    cluster.create(&spec);
-    let device = cluster.open(0, &spec);
+    let (mut cluster, spec, device) = with_device(Setup::new(13), 16 * 256, 3);
     let tags: Vec<_> = (0..16_u64)
-        .map(|i| cluster.submit(0, device, write(i << 20, vec![i as u8 + 1; 1 << 20])))
+        .map(|i| cluster.submit(0, device, ops::write(i << 20, vec![i as u8 + 1; 1 << 20])))
         .collect();
     let done = cluster.run_until(Duration::from_secs(20), |cluster| {
         tags.iter()
@@ -178,14 +126,7 @@ fn many_long_writes_at_once_are_served() {
     });
     assert!(done, "16 writes of 1 MiB are not done within 20 s");
     for i in 0..16_u64 {
-        let bytes = read_bytes(cluster.call(
-            0,
-            device,
-            BlockOp::Read {
-                offset: i << 20,
-                length: 1 << 20,
-            },
-        ));
+        let bytes = cluster.read(0, device, i << 20, 1 << 20);
         assert!(bytes.iter().all(|byte| *byte == i as u8 + 1));
     }
     cluster.quiesce(&spec);
@@ -193,32 +134,21 @@ fn many_long_writes_at_once_are_served() {
 
 #[test]
 fn sectors_of_one_block_written_at_once_all_stay() {
-    let mut cluster = Cluster::new(Setup::new(14));
-    let spec = cluster.spec(VOLUME, BLOCKS, 3);
-    cluster.create(&spec);
+    let (mut cluster, spec) = with_volume(Setup::new(14), BLOCKS, 3);
     let devices = [cluster.open(1, &spec), cluster.open(1, &spec)];
     for round in 0..20_u8 {
         let tags: Vec<_> = (0..8_u64)
             .map(|i| {
                 let device = devices[(i % 2) as usize];
-                (
-                    device,
-                    cluster.submit(1, device, write(4096 + i * 512, vec![round * 8 + i as u8 + 1; 512])),
-                )
+                let op = ops::write(4096 + i * 512, vec![round * 8 + i as u8 + 1; 512]);
+                (device, cluster.submit(1, device, op))
             })
             .collect();
         let done = cluster.run_until(Duration::from_secs(20), |cluster| {
             tags.iter().all(|key| cluster.nodes[1].replies.contains_key(key))
         });
         assert!(done);
-        let bytes = read_bytes(cluster.call(
-            1,
-            devices[0],
-            BlockOp::Read {
-                offset: 4096,
-                length: 4096,
-            },
-        ));
+        let bytes = cluster.read(1, devices[0], 4096, 4096);
         for i in 0..8_u8 {
             assert_eq!(
                 bytes[usize::from(i) * 512],
@@ -231,20 +161,10 @@ fn sectors_of_one_block_written_at_once_all_stay() {
 
 #[test]
 fn allocation_is_told_in_bytes() {
-    let mut cluster = Cluster::new(Setup::new(15));
-    let spec = cluster.spec(VOLUME, BLOCKS, 3);
-    cluster.create(&spec);
-    let device = cluster.open(0, &spec);
-    assert_eq!(
-        cluster.call(0, device, write(8192, vec![1; 4096])),
-        Ok(BlockReply::Done)
-    );
-    let zero = BlockOp::WriteZeroes {
-        offset: 12_288,
-        length: 8192,
-        no_hole: true,
-    };
-    assert_eq!(cluster.call(0, device, zero), Ok(BlockReply::Done));
+    let (mut cluster, _, device) = with_device(Setup::new(15), BLOCKS, 3);
+    cluster.write(0, device, 8192, vec![1; 4096]);
+    let zero = ops::write_zeroes(12_288, 8192, true);
+    cluster.perform(0, device, zero);
     let ask = BlockOp::Status {
         offset: 100,
         length: 40_000,
@@ -278,26 +198,14 @@ fn allocation_is_told_in_bytes() {
 
 #[test]
 fn requests_outside_the_volume_are_refused() {
-    let mut cluster = Cluster::new(Setup::new(16));
-    let spec = cluster.spec(VOLUME, BLOCKS, 3);
-    cluster.create(&spec);
+    let (mut cluster, spec) = with_volume(Setup::new(16), BLOCKS, 3);
     let device = cluster.open(2, &spec);
     let size = BLOCKS * 4096;
     for op in [
-        write(size - 1, vec![0; 2]),
-        BlockOp::Read {
-            offset: size,
-            length: 1,
-        },
-        BlockOp::Trim {
-            offset: 4096,
-            length: u64::MAX,
-        },
-        BlockOp::WriteZeroes {
-            offset: u64::MAX - 1,
-            length: 4,
-            no_hole: false,
-        },
+        ops::write(size - 1, vec![0; 2]),
+        ops::read(size, 1),
+        ops::trim(4096, u64::MAX),
+        ops::write_zeroes(u64::MAX - 1, 4, false),
     ] {
         let reply = cluster.call(2, device, op);
         assert!(matches!(reply, Err(BlockError::OutOfRange { .. })), "{reply:?}");
@@ -306,32 +214,16 @@ fn requests_outside_the_volume_are_refused() {
 
 #[test]
 fn groups_come_and_go_and_repeating_it_is_harmless() {
-    let mut cluster = Cluster::new(Setup::new(17));
-    let spec = cluster.spec(VOLUME, BLOCKS, 3);
-    cluster.create(&spec);
-    assert_eq!(
-        cluster.make_replica(0, &spec, spec.members[0].replica),
-        Ok(CommandReply::Done)
-    );
-    let other = cluster.spec(GroupId(3), BLOCKS, 3);
-    cluster.create(&other);
+    let (mut cluster, spec) = with_volume(Setup::new(17), BLOCKS, 3);
+    cluster.add_replica(0, &spec, spec.members[0].replica);
+    let other = cluster.create_group(GroupId(3), BLOCKS, 3);
     let device = cluster.open(0, &other);
-    assert_eq!(cluster.call(0, device, write(0, vec![9; 4096])), Ok(BlockReply::Done));
+    cluster.write(0, device, 0, vec![9; 4096]);
     for node in 0..3 {
-        assert_eq!(
-            cluster.command(node, Command::DropGroup(VOLUME)),
-            Ok(CommandReply::Done)
-        );
-        assert_eq!(
-            cluster.command(node, Command::DropGroup(VOLUME)),
-            Ok(CommandReply::Done)
-        );
+        cluster.execute(node, Command::DropGroup(VOLUME));
+        cluster.execute(node, Command::DropGroup(VOLUME));
     }
-    for node in 0..3 {
-        cluster.crash(node);
-        cluster.start(node);
-    }
-    cluster.await_recovery();
+    cluster.restart_in_turn(0..3);
     for node in &cluster.nodes {
         let summary = node.recovered.as_ref().unwrap();
         assert_eq!(summary.groups, [GroupId(3)], "a dropped group comes back");
@@ -342,13 +234,6 @@ fn groups_come_and_go_and_repeating_it_is_harmless() {
         "a dropped replica is made anew under its number: {again:?}"
     );
     let device = cluster.open(1, &other);
-    let bytes = read_bytes(cluster.call(
-        1,
-        device,
-        BlockOp::Read {
-            offset: 0,
-            length: 4096,
-        },
-    ));
+    let bytes = cluster.read(1, device, 0, 4096);
     assert!(bytes.iter().all(|byte| *byte == 9));
 }

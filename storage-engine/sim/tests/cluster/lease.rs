@@ -2,21 +2,15 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
-use cairn_api::ids::GroupId;
+use cairn_api::block::BlockReply;
 use cairn_core::event::{Command, DeviceId};
 
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, read_bytes};
-use cairn_sim::workload::Workload;
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops, read_bytes};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_load, with_volume};
 
 fn write_byte(cluster: &mut Cluster, node: usize, device: DeviceId, byte: u8, limit: Duration) -> bool {
-    let op = BlockOp::Write {
-        offset: 0,
-        data: Bytes::from(vec![byte; 4096]),
-    };
+    let op = ops::write(0, vec![byte; 4096]);
     match cluster.call_within(node, device, op, limit) {
         Some(reply) => {
             assert_eq!(reply, Ok(BlockReply::Done));
@@ -34,9 +28,7 @@ fn led(seed: u64, drift_ppm_max: u64) -> (Cluster, Vec<DeviceId>, [usize; 3]) {
         ..Setup::new(seed)
     };
     setup.limits.move_leadership = false;
-    let mut cluster = Cluster::new(setup);
-    let spec = cluster.spec(VOLUME, 64, 3);
-    cluster.create(&spec);
+    let (mut cluster, spec) = with_volume(setup, 64, 3);
     let leader = cluster.leader(VOLUME).unwrap();
     let device = cluster.open(leader, &spec);
     assert!(write_byte(&mut cluster, leader, device, 1, Duration::from_secs(10)));
@@ -52,23 +44,13 @@ fn led(seed: u64, drift_ppm_max: u64) -> (Cluster, Vec<DeviceId>, [usize; 3]) {
 ///
 /// Gives how many reads it answered at all.
 fn never_stale(cluster: &mut Cluster, devices: &[DeviceId], old: usize, writer: usize) -> u64 {
-    let write = BlockOp::Write {
-        offset: 0,
-        data: Bytes::from(vec![2; 4096]),
-    };
+    let write = ops::write(0, vec![2; 4096]);
     let tag = cluster.submit(writer, devices[writer], write);
     let mut asked = Vec::new();
     let end = cluster.now + 12 * SECOND;
     let mut acknowledged_at = None;
     while cluster.now < end {
-        let read = cluster.submit(
-            old,
-            devices[old],
-            BlockOp::Read {
-                offset: 0,
-                length: 4096,
-            },
-        );
+        let read = cluster.submit(old, devices[old], ops::read(0, 4096));
         asked.push((read, cluster.now));
         cluster.run(Duration::from_micros(700));
         if acknowledged_at.is_none() && cluster.nodes[writer].replies.contains_key(&(devices[writer], tag)) {
@@ -130,14 +112,7 @@ fn a_leader_that_speaks_but_cannot_hear_stops_answering() {
 fn a_leader_stopped_in_mid_lease_answers_nothing_old_when_it_wakes() {
     for seed in 240..252 {
         let (mut cluster, devices, [old, one, _]) = led(seed, 20_000);
-        cluster.submit(
-            old,
-            devices[old],
-            BlockOp::Read {
-                offset: 0,
-                length: 4096,
-            },
-        );
+        cluster.submit(old, devices[old], ops::read(0, 4096));
         cluster.pause(old, 3600 * SECOND);
         // A read comes in while the others elect a leader and write: it is there when the old leader wakes.
         assert!(
@@ -145,14 +120,7 @@ fn a_leader_stopped_in_mid_lease_answers_nothing_old_when_it_wakes() {
             "seed {seed}: no failover"
         );
         let acknowledged_at = cluster.now;
-        let fresh = cluster.submit(
-            old,
-            devices[old],
-            BlockOp::Read {
-                offset: 0,
-                length: 4096,
-            },
-        );
+        let fresh = cluster.submit(old, devices[old], ops::read(0, 4096));
         cluster.resume(old);
         let end = cluster.now + 6 * SECOND;
         while cluster.now < end && !cluster.nodes[old].replies.contains_key(&(devices[old], fresh)) {
@@ -188,16 +156,7 @@ fn a_leader_that_has_handed_over_answers_nothing_old() {
     for seed in 290..298 {
         let (mut cluster, mut devices, [old, one, other]) = led(seed, 10_000);
         cluster.start_command(old, Command::HandOver);
-        let gives_up = |cluster: &Cluster| {
-            cluster.nodes[old]
-                .core
-                .as_ref()
-                .unwrap()
-                .lease(VOLUME)
-                .unwrap()
-                .until
-                .is_none()
-        };
+        let gives_up = |cluster: &Cluster| cluster.nodes[old].running_core().lease(VOLUME).unwrap().until.is_none();
         assert!(cluster.run_until(Duration::from_millis(100), gives_up), "seed {seed}");
         // It hears nothing any more, but its word to campaign gets out: the target need not wait for the lease to end.
         cluster.block(one, old);
@@ -216,9 +175,7 @@ fn a_leader_that_has_handed_over_answers_nothing_old() {
 #[test]
 fn a_volume_that_was_just_made_changes_hands_at_once() {
     for seed in 440..446 {
-        let mut cluster = Cluster::new(Setup::new(seed));
-        let spec = cluster.spec(VOLUME, 64, 3);
-        cluster.create(&spec);
+        let (mut cluster, spec) = with_volume(Setup::new(seed), 64, 3);
         let leader = cluster.leader(VOLUME).unwrap();
         let to = (leader + 1) % 3;
         // The others have answered the leader.
@@ -232,13 +189,11 @@ fn a_volume_that_was_just_made_changes_hands_at_once() {
 #[test]
 fn leadership_moves_under_load_without_a_stale_read() {
     for seed in 280..282 {
-        let mut cluster = Cluster::new(Setup {
+        let setup = Setup {
             drift_ppm_max: 20_000,
             ..Setup::new(seed)
-        });
-        let spec = cluster.spec(VOLUME, 64, 3);
-        cluster.create(&spec);
-        let mut load = Workload::new(spec.clone(), seed);
+        };
+        let (mut cluster, mut load) = with_load(setup, 64, 3);
         for node in 0..3 {
             load.open(&mut cluster, node);
             let reader = load.clients.last_mut().unwrap();
@@ -263,6 +218,6 @@ fn leadership_moves_under_load_without_a_stale_read() {
         assert!(leaders.len() > 1, "seed {seed}: leadership never moved");
         load.drain(&mut cluster, 10 * SECOND);
         assert!(load.history.checked > 1000);
-        cluster.quiesce(&spec);
+        cluster.quiesce(&load.spec);
     }
 }

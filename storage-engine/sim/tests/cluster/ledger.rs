@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, Tag};
 use cairn_api::ids::GroupId;
-use cairn_core::event::{Command, DeviceId, GroupSpec, SpaceStatus};
+use cairn_core::event::{Command, DeviceId, SpaceStatus};
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops};
 
 /// Blocks of a MiB.
 pub(super) const MIB: u64 = 256;
@@ -18,8 +18,7 @@ pub(super) const LOCAL: GroupId = GroupId(3);
 static DATA: [u8; 1 << 20] = [7; 1 << 20];
 
 fn write(lba: u64, blocks: u64) -> BlockOp {
-    let (offset, data) = (lba * 4096, Bytes::from_static(&DATA[..blocks as usize * 4096]));
-    BlockOp::Write { offset, data }
+    ops::write(lba * 4096, Bytes::from_static(&DATA[..blocks as usize * 4096]))
 }
 
 pub(super) fn in_order(size: u64, blocks: u64) -> impl Iterator<Item = BlockOp> {
@@ -55,8 +54,7 @@ pub(super) struct Volume {
 
 impl Volume {
     pub(super) fn create(cluster: &mut Cluster, group: GroupId, size: u64, members: &[usize]) -> Self {
-        let spec = cluster.spec_on(group, size, members);
-        cluster.create(&spec);
+        cluster.create_group_on(group, size, members);
         Self::open(cluster, group, size, members)
     }
 
@@ -75,9 +73,7 @@ impl Volume {
             let batch = ops.by_ref().take(depth);
             let tags: Vec<Tag> = batch.map(|op| cluster.submit(node, device, op)).collect();
             for tag in tags {
-                cluster.run_until(Duration::from_secs(90), |cluster| {
-                    cluster.nodes[node].replies.contains_key(&(device, tag))
-                });
+                cluster.await_reply(node, device, tag, Duration::from_secs(90));
                 let reply = cluster.take_reply(node, device, tag);
                 assert_eq!(reply, Some(Ok(BlockReply::Done)), "{}", cluster.describe_space());
             }
@@ -127,8 +123,7 @@ fn a_follower_catches_up_on_a_disk_whose_room_is_garbage() {
     cluster.run(Duration::from_secs(3));
     cluster.crash(2);
     shared.serve(cluster, 4, in_order(size, 64));
-    cluster.start(2);
-    cluster.await_recovery();
+    cluster.recover(2);
     let local = Volume::open(cluster, LOCAL, own, &[2]);
     let (mut ops, end) = (at_random(SEED + 1, own, 8), cluster.now + 30 * SECOND);
     while cluster.now < end {
@@ -148,8 +143,7 @@ fn volumes_are_deleted_one_after_the_other() {
     let volume = Volume::create(cluster, SHARED, size, &[0]);
     let others = (3..153).map(GroupId);
     for group in others.clone() {
-        let spec = cluster.spec_on(group, 16, &[0]);
-        cluster.create(&spec);
+        cluster.create_group_on(group, 16, &[0]);
     }
     volume.serve(cluster, 64, in_order(size, 1));
     volume.serve(cluster, 32, at_random(SEED, size, 1).take(87_381));
@@ -175,17 +169,8 @@ fn zeros_in_a_thin_volume_leave_its_neighbour_alone() {
     neighbour.serve(cluster, 4, in_order(4 * MIB, 64));
     let thin = Volume::create(cluster, LOCAL, MIB << 20, &[0]);
     for gib in 0..1024 {
-        let (offset, length, no_hole) = (gib << 30, 1 << 30, true);
         // It may be refused.
-        drop(cluster.call(
-            0,
-            thin.device,
-            BlockOp::WriteZeroes {
-                offset,
-                length,
-                no_hole,
-            },
-        ));
+        drop(cluster.call(0, thin.device, ops::write_zeroes(gib << 30, 1 << 30, true)));
     }
     neighbour.serve(cluster, 4, at_random(SEED, 4 * MIB, 16).take(1024));
 }
@@ -218,8 +203,7 @@ fn no_overwrite_is_starved_by_later_ones_of_its_volume() {
     for (node, lengths) in [(0, [128, 128]), (3, [128, 16])] {
         let (mut cluster, capacity): (Cluster, u64) = cluster(4, 128, 2);
         let size: u64 = capacity * 9 / 10 / MIB * MIB;
-        let spec: GroupSpec = cluster.spec_on(SHARED, size, &[0, 1, 2]);
-        cluster.create(&spec);
+        let spec = cluster.create_group_on(SHARED, size, &[0, 1, 2]);
         let device: DeviceId = cluster.open(node, &spec);
         Volume { node, device }.serve(&mut cluster, 1, in_order(size, 128));
         let mut writers = [0, 1].map(|writer| at_random(SEED + writer, size, lengths[writer as usize]));

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, Tag};
-use cairn_api::ids::GroupId;
 use cairn_api::limits::VolumeLimits;
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec};
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
+use cairn_core::event::{Command, DeviceId, GroupSpec};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_volume};
+
 const BLOCKS: u64 = 4096;
 
 struct Bench {
@@ -22,12 +21,11 @@ struct Bench {
 
 impl Bench {
     fn new(seed: u64) -> Self {
-        let mut cluster = Cluster::new(Setup {
+        let setup = Setup {
             drift_ppm_max: 0,
             ..Setup::new(seed)
-        });
-        let spec = cluster.spec(VOLUME, BLOCKS, 3);
-        cluster.create(&spec);
+        };
+        let (mut cluster, spec) = with_volume(setup, BLOCKS, 3);
         let device = cluster.open(1, &spec);
         let mut bench = Self {
             cluster,
@@ -48,7 +46,7 @@ impl Bench {
             size_bytes: BLOCKS * 4096,
             limits,
         };
-        assert_eq!(self.cluster.command(1, update), Ok(CommandReply::Done));
+        self.cluster.execute(1, update);
     }
 
     fn op(&mut self, length: u32) -> BlockOp {
@@ -56,10 +54,7 @@ impl Bench {
         let offset = self.next * 7919 % 100 * 4096 + u64::from(!length.is_multiple_of(4096)) * 100;
         match self.next % 3 {
             0 => BlockOp::Read { offset, length },
-            _ => BlockOp::Write {
-                offset,
-                data: Bytes::from(vec![3; length as usize]),
-            },
+            _ => ops::write(offset, vec![3; length as usize]),
         }
     }
 
@@ -175,8 +170,7 @@ fn what_waits_goes_with_its_client() {
     bench.run(SECOND, 64, |_| 4096);
     bench.cluster.close(1, bench.device);
     bench.cluster.run(Duration::from_secs(3));
-    let operations = bench.cluster.nodes[1].core.as_ref().unwrap().load().unwrap().operations;
+    let operations = bench.cluster.nodes[1].running_core().load().unwrap().operations;
     assert_eq!(operations, 0);
-    let spec = bench.spec.clone();
-    bench.cluster.quiesce(&spec);
+    bench.cluster.quiesce(&bench.spec);
 }

@@ -1,7 +1,6 @@
 //! A disk of an earlier release may have a whole state transfer in its log. Recovery and the export read it.
 
 use bytes::Bytes;
-use cairn_api::block::BlockOp;
 use cairn_api::holder::Holder;
 use cairn_api::ids::{Epoch, GroupId, LogIndex, ReplicaId, SnapshotId, Term};
 use cairn_api::units::Lba;
@@ -13,11 +12,12 @@ use cairn_format::entry::EntryHeader;
 use cairn_format::portion::{Portion, Row, RowContent};
 use cairn_format::volume_state::{StateSnapshot, VolumeState};
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup};
 use cairn_sim::disk::SimDisk;
 use cairn_sim::node::Node;
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::VOLUME;
+
 const TERM: Term = Term(LOG_BASE + 1);
 /// The entry that the replica has. No hard state says that it is committed: only the transfer's first record does.
 const HAVE: LogIndex = LogIndex(LOG_BASE + 1);
@@ -115,10 +115,7 @@ fn records(spec: &GroupSpec) -> Vec<Record> {
 
 /// Starts a node on a disk with all but the last so many records, and reads the volume or a snapshot.
 fn read(missing: usize, snapshot: Option<SnapshotId>) -> Bytes {
-    let mut cluster: Cluster = Cluster::new(Setup {
-        nodes: 1,
-        ..Setup::new(1)
-    });
+    let mut cluster: Cluster = Cluster::new(Setup::new(1).with_nodes(1));
     let spec: GroupSpec = cluster.spec(VOLUME, 4, 1);
     cluster.crash(0);
     let Node { config, disk, .. }: &mut Node = &mut cluster.nodes[0];
@@ -143,18 +140,10 @@ fn read(missing: usize, snapshot: Option<SnapshotId>) -> Bytes {
             log.completed(write.io);
         }
     }
-    cluster.start(0);
-    cluster.await_recovery();
+    cluster.recover(0);
     assert_eq!(cluster.check_exports(0), 2 - missing);
     let device: DeviceId = cluster.open_as(0, &spec, spec.size_blocks, snapshot);
-    read_bytes(cluster.call(
-        0,
-        device,
-        BlockOp::Read {
-            offset: 0,
-            length: 4 * 4096,
-        },
-    ))
+    cluster.read(0, device, 0, 4 * 4096)
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_api::ids::{LogIndex, ReplicaId};
 use cairn_core::event::{Command, CommandReply, GroupSpec, MemberChange, SpaceStatus};
 use cairn_format::member::Salvage;
-use cairn_sim::cluster::{Cluster, SECOND, Setup};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, commands};
 
 use super::ledger::{LOCAL, MIB, SHARED, Volume, at_random, in_order};
 
@@ -26,11 +26,7 @@ struct Scene {
 impl Scene {
     /// The receiver had half of the volume when it failed. All was then written block by block, which takes 8 s to transfer.
     fn new(seed: u64) -> Self {
-        let mut setup: Setup = Setup {
-            disk_bytes: 256 << 20,
-            segment_bytes: 2 << 20,
-            ..Setup::new(seed)
-        };
+        let mut setup: Setup = Setup::new(seed).with_small_disks(256);
         setup.limits.scrub.bytes_per_s = 0;
         setup.limits.space.window_segments_max = Some(WINDOW_SEGMENTS);
         (setup.limits.map_bytes_max, setup.limits.catch_up_rate) = (MAP_BYTES, 8 << 20);
@@ -43,8 +39,7 @@ impl Scene {
         cluster.run(Duration::from_secs(1));
         cluster.crash(RECEIVER);
         volume.serve(&mut cluster, 64, in_order(SIZE, 1));
-        cluster.start(RECEIVER);
-        cluster.await_recovery();
+        cluster.recover(RECEIVER);
         Self {
             spec: cluster.spec_on(SHARED, SIZE, &[0, 1, 2]),
             cluster,
@@ -72,8 +67,7 @@ impl Scene {
     fn restart(&mut self, node: usize, pause: Duration) {
         self.cluster.crash(node);
         self.cluster.run(pause);
-        self.cluster.start(node);
-        self.cluster.await_recovery();
+        self.cluster.recover(node);
     }
 
     /// All replicas become equal, and nothing of the transfer is left. Returns the MiB that were transferred.
@@ -145,14 +139,11 @@ fn the_last_replica_is_exported_and_salvaged_as_it_was_before_the_transfer() {
             replica_last: ReplicaId(3),
             generation: 1,
         };
-        let command: Command = Command::ChangeMembers {
-            group: SHARED,
-            change: MemberChange::Salvage(salvage),
-        };
+        let command: Command = commands::change_members(SHARED, MemberChange::Salvage(salvage));
         scene.cluster.start_command(RECEIVER, command.clone());
         scene.cluster.run(Duration::from_millis(pause_ms));
         scene.restart(RECEIVER, Duration::ZERO);
-        assert_eq!(scene.cluster.command(RECEIVER, command), Ok(CommandReply::Done));
+        scene.cluster.execute(RECEIVER, command);
         assert_eq!(scene.cluster.command(RECEIVER, Command::Digest(SHARED)), Ok(scene.own));
         assert_eq!(scene.cluster.space_of(RECEIVER).live_blocks, SIZE / 2);
     }
@@ -165,15 +156,7 @@ fn an_installation_is_replayed_and_exported() {
     let applied: LogIndex = scene.cluster.status(0, SHARED).applied;
     scene.await_permille(950);
     let is_logged = |cluster: &Cluster| {
-        cluster.nodes[RECEIVER]
-            .core
-            .as_ref()
-            .unwrap()
-            .map(SHARED)
-            .unwrap()
-            .now()
-            .at()
-            .is_none()
+        cluster.nodes[RECEIVER].block_map(SHARED).now().at().is_none()
             && cluster.region(RECEIVER).replicas[&SHARED].history().last_index() == applied.get()
     };
     assert!(scene.cluster.run_until(Duration::from_secs(5), is_logged));
@@ -190,8 +173,7 @@ fn an_installation_is_replayed_and_exported() {
         .map(|node| cairn_sim::cluster::checksums_of(&scene.cluster.region(node).image(SHARED, None).unwrap()));
     assert!(whole == found && whole.len() as u64 == SIZE);
     scene.cluster.isolate(RECEIVER);
-    scene.cluster.start(RECEIVER);
-    scene.cluster.await_recovery();
+    scene.cluster.recover(RECEIVER);
     assert_eq!(scene.cluster.status(RECEIVER, SHARED).applied, applied);
     scene.cluster.heal();
     assert_eq!(scene.finish(), 64);

@@ -5,48 +5,29 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::block::BlockOp;
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
-use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::Core;
 use cairn_core::event::{
     Command, CommandReply, DamageCounts, DeviceId, Effect, Event, GroupSpec, HistoryStep, Member, MemberChange,
     ScrubReport, ScrubRequest, ScrubStatus,
 };
-use cairn_core::map::Slot;
 use cairn_core::time::Timestamp;
 use cairn_format::peer::{PeerMessage, WindowGrant};
-use cairn_sim::cluster::{Cluster, SECOND, Setup, disk_id};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, disk_id};
 
+use crate::common::{VOLUME, with_device};
 use crate::members::newcomer;
 
-const VOLUME: GroupId = GroupId(2);
-
-fn volume(setup: Setup) -> (Cluster, GroupSpec, DeviceId) {
-    let mut cluster: Cluster = Cluster::new(setup);
-    let spec: GroupSpec = cluster.spec(VOLUME, 8192, 3);
-    cluster.create(&spec);
-    let device: DeviceId = cluster.open(0, &spec);
-    (cluster, spec, device)
-}
-
 pub fn write(cluster: &mut Cluster, device: DeviceId, blocks: Range<u64>) {
-    let data: Bytes = vec![5; ((blocks.end - blocks.start) * BLOCK_BYTES) as usize].into();
-    let offset: u64 = blocks.start * BLOCK_BYTES;
-    assert_eq!(
-        cluster.call(0, device, BlockOp::Write { offset, data }),
-        Ok(BlockReply::Done)
-    );
+    let data = vec![5; ((blocks.end - blocks.start) * BLOCK_BYTES) as usize];
+    cluster.write(0, device, blocks.start * BLOCK_BYTES, data);
     cluster.run(Duration::from_secs(1));
 }
 
-fn rot(cluster: &mut Cluster, nodes: Range<usize>, lba: u64) {
-    for node in &mut cluster.nodes[nodes] {
-        let Slot::Data { block, .. } = node.core.as_ref().unwrap().map(VOLUME).unwrap().slot(Lba(lba)) else {
-            panic!("nothing at block {lba}")
-        };
-        assert!(node.disk.rot(block.0 * BLOCK_BYTES));
-    }
+pub fn rot(cluster: &mut Cluster, nodes: Range<usize>, lba: u64) {
+    nodes.for_each(|node| cluster.nodes[node].rot_block(VOLUME, lba));
 }
 
 pub fn scrub(cluster: &mut Cluster, node: usize) -> DamageCounts {
@@ -73,16 +54,7 @@ pub fn run_pass(cluster: &mut Cluster, node: usize, request: ScrubRequest) -> Op
 
 /// A volume with a replica on each of so many disks of 96 MiB.
 pub fn on_small_disks(nodes: usize, blocks: u64) -> (Cluster, GroupSpec, DeviceId) {
-    let mut cluster: Cluster = Cluster::new(Setup {
-        nodes,
-        disk_bytes: 96 << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(1)
-    });
-    let spec: GroupSpec = cluster.spec(VOLUME, blocks, nodes);
-    cluster.create(&spec);
-    let device: DeviceId = cluster.open(0, &spec);
-    (cluster, spec, device)
+    with_device(Setup::new(1).with_nodes(nodes).with_small_disks(96), blocks, nodes)
 }
 
 pub fn sole_replica() -> (Cluster, GroupSpec, DeviceId) {
@@ -93,17 +65,7 @@ pub fn sole_replica() -> (Cluster, GroupSpec, DeviceId) {
 
 /// Where the first node has a block, in bytes.
 pub fn place(cluster: &Cluster, lba: u64) -> u64 {
-    match cluster.nodes[0]
-        .core
-        .as_ref()
-        .unwrap()
-        .map(VOLUME)
-        .unwrap()
-        .slot(Lba(lba))
-    {
-        Slot::Data { block, .. } => block.0 * BLOCK_BYTES,
-        slot => panic!("{slot:?} at block {lba}"),
-    }
+    cluster.nodes[0].place_of(VOLUME, lba)
 }
 
 pub fn is_readable(cluster: &mut Cluster, device: DeviceId, lba: u64) -> bool {
@@ -115,33 +77,13 @@ pub fn is_readable(cluster: &mut Cluster, device: DeviceId, lba: u64) -> bool {
 fn a_revert_that_met_a_read_error_is_repaired_from_its_snapshot() {
     let (mut cluster, spec, device) = sole_replica();
     let (group, snapshot, target): (GroupId, SnapshotId, SnapshotId) = (VOLUME, SnapshotId(2), SnapshotId(1));
-    cluster
-        .command(
-            0,
-            Command::CreateSnapshot {
-                group,
-                snapshot: target,
-            },
-        )
-        .unwrap();
+    cluster.command(0, commands::create_snapshot(group, target)).unwrap();
     let unreadable: u64 = place(&cluster, 1);
-    let other: BlockOp = BlockOp::Write {
-        offset: BLOCK_BYTES,
-        data: vec![6; BLOCK_SIZE as usize].into(),
-    };
-    assert_eq!(cluster.call(0, device, other), Ok(BlockReply::Done));
+    cluster.write(0, device, BLOCK_BYTES, vec![6; BLOCK_SIZE as usize]);
     cluster.close(0, device);
     cluster.run(Duration::from_secs(1));
     cluster.nodes[0].disk.spoil(unreadable);
-    cluster
-        .command(
-            0,
-            Command::Detach {
-                spec: spec.clone(),
-                force: true,
-            },
-        )
-        .unwrap();
+    cluster.command(0, commands::detach(&spec, true)).unwrap();
     cluster
         .command(0, Command::History(group, HistoryStep::Revert { snapshot, target }))
         .unwrap();
@@ -174,9 +116,7 @@ fn a_lost_block_is_not_counted_again_after_a_restart() {
     let (mut cluster, ..) = sole_replica();
     rot(&mut cluster, 0..1, 3);
     assert_eq!(scrub(&mut cluster, 0).found, 1);
-    cluster.crash(0);
-    cluster.start(0);
-    cluster.await_recovery();
+    cluster.restart(0);
     cluster.run(Duration::from_secs(5));
     let damage: DamageCounts = cluster.status(0, VOLUME).damage;
     assert_eq!((damage.found, scrub(&mut cluster, 0).unrepairable), (0, 1));
@@ -184,7 +124,7 @@ fn a_lost_block_is_not_counted_again_after_a_restart() {
 
 #[test]
 fn a_follower_that_has_missed_a_lost_block_gets_its_placeholder() {
-    let (mut cluster, spec, device) = volume(Setup::new(1));
+    let (mut cluster, spec, device) = with_device(Setup::new(1), 8192, 3);
     cluster.crash(2);
     write(&mut cluster, device, 0..8);
     rot(&mut cluster, 0..2, 3);
@@ -198,7 +138,7 @@ fn a_follower_that_has_missed_a_lost_block_gets_its_placeholder() {
 /// A leader of release 0.1.0 asks this before it sends a placeholder. The encoding of every grant has the announcement.
 #[test]
 fn a_core_that_is_asked_for_a_grant_announces_that_it_takes_placeholders() {
-    let (mut cluster, ..) = volume(Setup::new(1));
+    let (mut cluster, ..) = with_device(Setup::new(1), 8192, 3);
     cluster.run(Duration::from_secs(1));
     let question = WindowGrant {
         window_bytes: 1 << 20,
@@ -224,7 +164,7 @@ fn a_core_that_is_asked_for_a_grant_announces_that_it_takes_placeholders() {
 
 #[test]
 fn a_disk_has_the_earlier_format_again_when_its_loss_is_overwritten_with_the_same_bytes() {
-    let (mut cluster, _, device) = volume(Setup::new(2));
+    let (mut cluster, _, device) = with_device(Setup::new(2), 8192, 3);
     write(&mut cluster, device, 0..8);
     rot(&mut cluster, 0..3, 3);
     assert_eq!(
@@ -240,7 +180,7 @@ fn a_disk_has_the_earlier_format_again_when_its_loss_is_overwritten_with_the_sam
 
 #[test]
 fn a_dead_member_is_waited_for_once_and_not_for_each_lost_block() {
-    let (mut cluster, spec, device) = volume(Setup::new(3));
+    let (mut cluster, spec, device) = with_device(Setup::new(3), 8192, 3);
     cluster.crash(2);
     (0..20).for_each(|part| write(&mut cluster, device, part * 256..(part + 1) * 256));
     // More than the disk remembers at a time.
@@ -270,19 +210,11 @@ fn a_dead_member_is_waited_for_once_and_not_for_each_lost_block() {
 fn a_scrub_repairs_the_commands_of_the_meta_group() {
     let mut cluster: Cluster = Cluster::new(Setup::new(4));
     let group: GroupId = GroupId::META;
-    cluster.create(&cluster.spec(group, 0, 3));
+    cluster.create_group(group, 0, 3);
     let leader: usize = cluster.await_leader(group, Duration::from_secs(10));
     let (applied, data): (LogIndex, Bytes) = (LogIndex(0), vec![0xA7; BLOCK_SIZE as usize].into());
     cluster.command(leader, Command::StartApply { group, applied }).unwrap();
-    cluster
-        .command(
-            leader,
-            Command::Propose {
-                group,
-                data: data.clone(),
-            },
-        )
-        .unwrap();
+    cluster.command(leader, commands::propose(data.clone())).unwrap();
     cluster.run(Duration::from_secs(1));
     let node = &mut cluster.nodes[leader];
     let mut offsets = (node.config.geometry.segment_offset(0)..).step_by(BLOCK_SIZE as usize);
@@ -330,10 +262,7 @@ fn a_bad_sector_in_the_last_free_segments_does_not_fail_the_disk_and_is_cleared_
     let bytes_per_s: Option<u64> = Some(1 << 30);
     run_pass(&mut cluster, 0, ScrubRequest::BeginSurface { bytes_per_s });
     let (offset, length): (u64, u64) = (0, BLOCKS * BLOCK_BYTES);
-    assert_eq!(
-        cluster.call(0, device, BlockOp::Trim { offset, length }),
-        Ok(BlockReply::Done)
-    );
+    cluster.perform(0, device, BlockOp::Trim { offset, length });
     cluster.run(Duration::from_secs(20));
     let is_bad = |segment: &u32| {
         let last: u64 = geometry.segment_end(*segment) - BLOCK_BYTES;
@@ -347,10 +276,7 @@ fn a_bad_sector_in_the_last_free_segments_does_not_fail_the_disk_and_is_cleared_
 /// The leader waits 20 s for the member that is down before it sends a placeholder.
 #[test]
 fn a_learner_that_waits_at_a_corrupt_block_is_not_promoted() {
-    let (mut cluster, spec, device) = volume(Setup {
-        nodes: 4,
-        ..Setup::new(1)
-    });
+    let (mut cluster, spec, device) = with_device(Setup::new(1).with_nodes(4), 8192, 3);
     write(&mut cluster, device, 0..8);
     cluster.crash(2);
     rot(&mut cluster, 0..2, 3);

@@ -3,20 +3,15 @@
 use std::time::Duration;
 
 use cairn_api::block::{BlockError, BlockOp, BlockReply};
-use cairn_api::ids::GroupId;
-use cairn_core::event::{Admission, Command, DeviceId, GroupSpec, Machine};
-use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_core::event::{Admission, DeviceId, GroupSpec, Machine};
+use cairn_sim::cluster::{Cluster, Setup, commands, ops, read_bytes};
 
-const READ: BlockOp = BlockOp::Read {
-    offset: 0,
-    length: 4096,
-};
+use crate::common::with_volume;
+
+const READ: BlockOp = ops::read(0, 4096);
 
 fn cluster(seed: u64) -> (Cluster, GroupSpec) {
-    let mut cluster = Cluster::new(Setup::new(seed));
-    let spec = cluster.spec(GroupId(2), 256, 3);
-    cluster.create(&spec);
-    (cluster, spec)
+    with_volume(Setup::new(seed), 256, 3)
 }
 
 fn open(cluster: &mut Cluster, spec: &GroupSpec, host: u8) -> DeviceId {
@@ -32,10 +27,7 @@ fn open(cluster: &mut Cluster, spec: &GroupSpec, host: u8) -> DeviceId {
 }
 
 fn write(byte: u8) -> BlockOp {
-    BlockOp::Write {
-        offset: 0,
-        data: vec![byte; 4096].into(),
-    }
+    ops::write(0, vec![byte; 4096])
 }
 
 fn is_refused_for(cluster: &mut Cluster, device: DeviceId, host: u8) -> bool {
@@ -76,15 +68,7 @@ fn a_forced_detach_gives_the_volume_to_one_other_machine() {
     let (mut cluster, spec) = cluster(2);
     let first = open(&mut cluster, &spec, 1);
     cluster.call(0, first, write(1)).unwrap();
-    cluster
-        .command(
-            1,
-            Command::Detach {
-                spec: spec.clone(),
-                force: true,
-            },
-        )
-        .unwrap();
+    cluster.command(1, commands::detach(&spec, true)).unwrap();
     cluster.run(Duration::from_secs(1));
     let [second, third] = [2, 3].map(|host| open(&mut cluster, &spec, host));
     cluster.call(0, second, write(2)).unwrap();
@@ -103,5 +87,5 @@ fn a_machine_that_never_got_the_volume_keeps_nobody_out() {
     let [first, second] = [1, 2].map(|host| open(&mut cluster, &spec, host));
     assert!(matches!(cluster.call(0, first, write(9)), Err(BlockError::Busy { .. })));
     cluster.close(1, elsewhere);
-    assert_eq!(cluster.call(0, second, write(2)), Ok(BlockReply::Done));
+    cluster.perform(0, second, write(2));
 }

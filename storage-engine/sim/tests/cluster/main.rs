@@ -19,6 +19,7 @@ mod catch_up_state;
 mod checkpoints;
 mod clones;
 mod collection_damage;
+mod common;
 mod comparison;
 mod congestion;
 mod cut;

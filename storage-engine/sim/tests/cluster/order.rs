@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
-use cairn_api::ids::GroupId;
 use cairn_core::config::{OrderingSettings, SpaceSettings};
 use cairn_core::event::DeviceId;
 
-use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_device};
+
 const BLOCK: u64 = 4096;
 const MIB: u64 = 1 << 20;
 /// What is overwritten here and there, and read from end to end.
@@ -19,11 +17,7 @@ const READ: u64 = 4 * MIB;
 const READ_LONG: u64 = 32 * MIB;
 
 fn write(cluster: &mut Cluster, device: DeviceId, offset: u64, length: u64, byte: u8) {
-    let data = Bytes::from(vec![byte; usize::try_from(length).unwrap()]);
-    assert_eq!(
-        cluster.call(0, device, BlockOp::Write { offset, data }),
-        Ok(BlockReply::Done)
-    );
+    cluster.write(0, device, offset, vec![byte; usize::try_from(length).unwrap()]);
 }
 
 /// Writes so much in one piece, and then four blocks in ten again, in an order that has nothing to do with the volume's. Gives what each block
@@ -48,7 +42,7 @@ fn read_through(cluster: &mut Cluster, device: DeviceId, bytes: &[u8]) -> u64 {
     let before = cluster.nodes[leader].disk.reads;
     for offset in (0..bytes.len() as u64 * BLOCK).step_by(1 << 20) {
         let length = 1 << 20;
-        let found = read_bytes(cluster.call(0, device, BlockOp::Read { offset, length }));
+        let found = cluster.read(0, device, offset, length);
         for (block, expected) in found
             .chunks(4096)
             .zip(&bytes[usize::try_from(offset / BLOCK).unwrap()..])
@@ -64,11 +58,7 @@ fn read_through(cluster: &mut Cluster, device: DeviceId, bytes: &[u8]) -> u64 {
 
 /// Nothing else reads the disk, and the log has at most so many segments.
 fn setup(seed: u64, window_segments_max: u32) -> Setup {
-    let mut setup = Setup {
-        disk_bytes: 256 * MIB,
-        segment_bytes: 2 * MIB,
-        ..Setup::new(seed)
-    };
+    let mut setup = Setup::new(seed).with_small_disks(256);
     setup.limits.scrub.bytes_per_s = 0;
     setup.limits.space = SpaceSettings {
         window_segments_max: Some(window_segments_max),
@@ -84,10 +74,7 @@ fn what_is_read_in_many_pieces_lies_together_after_a_while() {
         after_reads: 2,
         ..OrderingSettings::default()
     };
-    let mut cluster = Cluster::new(setup);
-    let spec = cluster.spec(VOLUME, 32 * MIB / BLOCK, 3);
-    cluster.create(&spec);
-    let device = cluster.open(0, &spec);
+    let (mut cluster, spec, device) = with_device(setup, 32 * MIB / BLOCK, 3);
     let bytes = write_in_pieces(&mut cluster, device, READ);
     // What is still in the log is not moved.
     for offset in (READ..READ + 16 * MIB).step_by(1 << 18) {
@@ -108,11 +95,7 @@ fn what_is_read_in_many_pieces_lies_together_after_a_while() {
         "{written} bytes were written to put {READ} in order"
     );
     cluster.quiesce(&spec);
-    for node in 0..3 {
-        cluster.crash(node);
-        cluster.start(node);
-    }
-    cluster.await_recovery();
+    cluster.restart_in_turn(0..3);
     cluster.await_leader(VOLUME, Duration::from_secs(10));
     let device = cluster.open(0, &spec);
     let after = read_through(&mut cluster, device, &bytes);
@@ -123,10 +106,7 @@ fn what_is_read_in_many_pieces_lies_together_after_a_while() {
 /// Nothing else moves the log on: what it keeps for followers that were away would stay in pieces for good.
 #[test]
 fn what_is_no_longer_written_leaves_the_log_to_be_put_in_order() {
-    let mut cluster = Cluster::new(setup(43, 64));
-    let spec = cluster.spec(VOLUME, READ_LONG / BLOCK, 3);
-    cluster.create(&spec);
-    let device = cluster.open(0, &spec);
+    let (mut cluster, spec, device) = with_device(setup(43, 64), READ_LONG / BLOCK, 3);
     let bytes = write_in_pieces(&mut cluster, device, READ_LONG);
     let before = read_through(&mut cluster, device, &bytes);
     for _ in 0..30 {

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::{GroupId, ReplicaId};
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, GroupStatus, MemberChange, RebuildLimit};
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
+use cairn_core::event::{Command, DeviceId, GroupSpec, GroupStatus, MemberChange, RebuildLimit};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands};
 use cairn_sim::disk::timing::DiskCaps;
 
 use crate::members::newcomer;
@@ -26,16 +25,11 @@ fn setup() -> Setup {
 
 /// A volume with one replica, written all over.
 fn volume(cluster: &mut Cluster, group: u64, node: usize) -> (GroupSpec, DeviceId) {
-    let spec: GroupSpec = cluster.spec_on(GroupId(group), VOLUME_MIB * 256, &[node]);
-    cluster.create(&spec);
+    let spec = cluster.create_group_on(GroupId(group), VOLUME_MIB * 256, &[node]);
     let device: DeviceId = cluster.open(node, &spec);
     let data: Bytes = vec![1; MIB as usize / 4].into();
     for place in 0..4 * VOLUME_MIB {
-        let op = BlockOp::Write {
-            offset: place * MIB / 4,
-            data: data.clone(),
-        };
-        assert_eq!(cluster.call(node, device, op), Ok(BlockReply::Done));
+        cluster.write(node, device, place * MIB / 4, data.clone());
     }
     (spec, device)
 }
@@ -68,11 +62,7 @@ impl Client {
                 cluster.now,
                 self.count * 7919 * self.data.len() as u64 % (VOLUME_MIB * MIB),
             );
-            let op = BlockOp::Write {
-                offset,
-                data: self.data.clone(),
-            };
-            assert_eq!(cluster.call(self.node, self.device, op), Ok(BlockReply::Done));
+            cluster.write(self.node, self.device, offset, self.data.clone());
             self.took.push(cluster.now - since);
         }
     }
@@ -89,21 +79,9 @@ impl Client {
 fn rebuild(cluster: &mut Cluster, spec: &GroupSpec, nodes: &[usize], mut meanwhile: impl FnMut(&mut Cluster)) -> u64 {
     let since: u64 = cluster.now;
     for (replica, node) in (2..).zip(nodes) {
-        assert_eq!(
-            cluster.make_replica(*node, spec, ReplicaId(replica)),
-            Ok(CommandReply::Done)
-        );
+        cluster.add_replica(*node, spec, ReplicaId(replica));
         let change = MemberChange::AddLearner(newcomer(replica, *node));
-        assert_eq!(
-            cluster.command(
-                0,
-                Command::ChangeMembers {
-                    group: spec.group,
-                    change
-                }
-            ),
-            Ok(CommandReply::Done)
-        );
+        cluster.execute(0, commands::change_members(spec.group, change));
     }
     loop {
         meanwhile(cluster);
@@ -164,10 +142,7 @@ fn a_disk_that_sends_its_log_gives_way_to_its_clients() {
 fn idle_disks_rebuild_at_the_rate_that_is_set() {
     let mut cluster: Cluster = Cluster::new(Setup::new(42));
     let limit: RebuildLimit = RebuildLimit::BytesPerSecond((128 * MIB).try_into().unwrap());
-    assert_eq!(
-        cluster.command(1, Command::LimitRebuilds(limit)),
-        Ok(CommandReply::Done)
-    );
+    cluster.execute(1, Command::LimitRebuilds(limit));
     let (spec, _) = volume(&mut cluster, 2, 0);
     cluster.run(Duration::from_secs(2));
     let millis: u64 = rebuild(&mut cluster, &spec, &[1], |cluster| {

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
-use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::event::{Command, CommandReply, DeviceId, IoId};
 use cairn_history::rng::Rng;
 
-use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup};
 use cairn_sim::disk::SimDisk;
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::VOLUME;
+
 /// 128 leaves.
 const BLOCKS: u64 = 65_536;
 /// So much of the map stays in memory: some leaves.
@@ -38,8 +38,7 @@ fn data(write: u64) -> Bytes {
 
 /// A volume whose blocks are all over it, and over the disk.
 fn scatter(cluster: &mut Cluster) -> DeviceId {
-    let spec = cluster.spec(VOLUME, BLOCKS, 3);
-    cluster.create(&spec);
+    let spec = cluster.create_group(VOLUME, BLOCKS, 3);
     let device = cluster.open(0, &spec);
     for write in 0..WRITES {
         let (offset, data) = (place(write) * BLOCK_BYTES, data(write));
@@ -52,23 +51,15 @@ fn scatter(cluster: &mut Cluster) -> DeviceId {
 
 fn checkpoint(cluster: &mut Cluster) {
     for node in 0..3 {
-        assert_eq!(cluster.command(node, Command::Checkpoint), Ok(CommandReply::Done));
+        cluster.execute(node, Command::Checkpoint);
     }
     cluster.run(Duration::from_secs(1));
-}
-
-fn space(cluster: &mut Cluster, node: usize) -> cairn_core::event::SpaceStatus {
-    match cluster.command(node, Command::Space) {
-        Ok(CommandReply::Space(status)) => status,
-        other => panic!("{other:?}"),
-    }
 }
 
 /// Reads every 13th block that was written.
 fn check(cluster: &mut Cluster, node: usize, device: DeviceId) {
     for write in (0..WRITES).step_by(13) {
-        let (offset, length) = (place(write) * BLOCK_BYTES, 4096);
-        let found = read_bytes(cluster.call(node, device, BlockOp::Read { offset, length }));
+        let found = cluster.read(node, device, place(write) * BLOCK_BYTES, 4096);
         assert_eq!(found, data(write), "block {}", place(write));
     }
 }
@@ -79,32 +70,22 @@ fn memory_is_bounded_before_and_after_a_restart() {
     let device = scatter(&mut cluster);
     check(&mut cluster, 0, device);
     cluster.load_maps(0);
-    let whole = cluster.nodes[0]
-        .core
-        .as_ref()
-        .unwrap()
-        .map(VOLUME)
-        .unwrap()
-        .memory_bytes() as u64;
+    let whole = cluster.nodes[0].block_map(VOLUME).memory_bytes() as u64;
     assert!(whole > 8 * MAP_BYTES_MAX, "the map takes {whole} bytes in all");
     cluster.run(Duration::from_secs(1));
     for node in 0..3 {
-        let status = space(&mut cluster, node);
+        let status = cluster.space_of(node);
         assert!(status.map_bytes <= MAP_BYTES_MAX, "node {node}: {status:?}");
         assert!(status.map_pages_read > 0, "node {node}: {status:?}");
     }
-    for node in 0..3 {
-        cluster.crash(node);
-        cluster.start(node);
-    }
-    cluster.await_recovery();
+    cluster.restart_in_turn(0..3);
     cluster.run(Duration::from_secs(4));
     let spec = cluster.spec(VOLUME, BLOCKS, 3);
     let device = cluster.open(1, &spec);
     check(&mut cluster, 1, device);
     checkpoint(&mut cluster);
     for node in 0..3 {
-        let status = space(&mut cluster, node);
+        let status = cluster.space_of(node);
         assert!(status.map_bytes <= MAP_BYTES_MAX, "node {node}: {status:?}");
     }
     cluster.quiesce(&spec);
@@ -117,15 +98,12 @@ fn a_volume_that_is_dropped_gives_back_all_its_space() {
     let device = scatter(&mut cluster);
     cluster.close(0, device);
     for node in 0..3 {
-        assert_eq!(space(&mut cluster, node).live_blocks, WRITES, "node {node}");
-        assert_eq!(
-            cluster.command(node, Command::DropGroup(VOLUME)),
-            Ok(CommandReply::Done)
-        );
+        assert_eq!(cluster.space_of(node).live_blocks, WRITES, "node {node}");
+        cluster.execute(node, Command::DropGroup(VOLUME));
     }
     cluster.run(Duration::from_secs(1));
     for node in 0..3 {
-        let status = space(&mut cluster, node);
+        let status = cluster.space_of(node);
         assert_eq!((status.live_blocks, status.map_bytes), (0, 0), "node {node}");
     }
 }
@@ -137,27 +115,16 @@ fn a_start_reads_no_page_and_a_lost_one_leaks_no_space() {
     let device: DeviceId = scatter(&mut cluster);
     cluster.close(0, device);
     let restart = |cluster: &mut Cluster| {
-        cluster.crash(0);
-        cluster.start(0);
-        cluster.await_recovery();
-        assert_eq!(cluster.nodes[0].core.as_ref().unwrap().lost_replica(), None);
-        space(cluster, 0).live_blocks
+        cluster.restart(0);
+        assert_eq!(cluster.nodes[0].running_core().lost_replica(), None);
+        cluster.space_of(0).live_blocks
     };
-    let block: u64 = cluster.nodes[0]
-        .core
-        .as_ref()
-        .unwrap()
-        .map(VOLUME)
-        .unwrap()
-        .pages()
-        .last()
-        .unwrap()
-        .block;
+    let block: u64 = cluster.nodes[0].block_map(VOLUME).pages().last().unwrap().block;
     cluster.nodes[0].disk.spoil(block * BLOCK_BYTES);
     assert_eq!(restart(&mut cluster), WRITES);
-    assert_eq!(cluster.command(0, Command::DropGroup(VOLUME)), Ok(CommandReply::Done));
+    cluster.execute(0, Command::DropGroup(VOLUME));
     cluster.run(Duration::from_secs(2));
-    assert!(space(&mut cluster, 0).live_blocks > 0);
+    assert!(cluster.space_of(0).live_blocks > 0);
     assert_eq!(restart(&mut cluster), 0);
 }
 
@@ -180,7 +147,7 @@ fn a_replica_that_has_lost_a_part_of_its_map_is_given_up() {
 fn lose_a_part_of_the_map(lose: impl Fn(&mut SimDisk, u64), what: &str) {
     let mut cluster = cluster(1202);
     let device = scatter(&mut cluster);
-    let map = cluster.nodes[0].core.as_ref().unwrap().map(VOLUME).unwrap();
+    let map = cluster.nodes[0].block_map(VOLUME);
     let blocks: BTreeSet<u64> = map.pages().map(|page| page.block).collect();
     assert!(blocks.len() > 8, "{blocks:?}");
     for block in blocks {
@@ -191,16 +158,10 @@ fn lose_a_part_of_the_map(lose: impl Fn(&mut SimDisk, u64), what: &str) {
     let device = cluster.open(1, &spec);
     let mut failure: String = String::new();
     for write in 0..WRITES / 10 {
-        let (offset, data) = (place(write) * BLOCK_BYTES, data(write));
-        assert_eq!(
-            cluster.call(1, device, BlockOp::Write { offset, data }),
-            Ok(BlockReply::Done)
-        );
+        cluster.write(1, device, place(write) * BLOCK_BYTES, data(write));
         failure.extend(
             cluster.nodes[0]
-                .core
-                .as_ref()
-                .unwrap()
+                .running_core()
                 .lost_replica()
                 .filter(|_| failure.is_empty()),
         );
@@ -215,12 +176,10 @@ fn lose_a_part_of_the_map(lose: impl Fn(&mut SimDisk, u64), what: &str) {
         cluster.command(0, Command::Inspect),
         Ok(CommandReply::Groups(Vec::new()))
     );
-    cluster.crash(0);
-    cluster.start(0);
-    cluster.await_recovery();
+    cluster.restart(0);
     assert_eq!(
         cluster.command(0, Command::Inspect),
         Ok(CommandReply::Groups(Vec::new()))
     );
-    assert_eq!(space(&mut cluster, 0).live_blocks, 0);
+    assert_eq!(cluster.space_of(0).live_blocks, 0);
 }

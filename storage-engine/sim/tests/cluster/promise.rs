@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::ids::{GroupId, LogIndex, ReplicaId, Term};
+use cairn_api::ids::{LogIndex, ReplicaId, Term};
 use cairn_core::event::Event;
 use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
 use cairn_sim::cluster::{Cluster, Notice, Setup, disk_id};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::VOLUME;
+
 const VOTER: usize = 1;
 const RIVAL: usize = 2;
 
@@ -46,14 +47,14 @@ fn grants_vote(cluster: &mut Cluster, term: Term, context: &'static [u8]) -> boo
 }
 
 fn has_lease(cluster: &Cluster) -> bool {
-    let until = cluster.nodes[0].core.as_ref().unwrap().lease(VOLUME).unwrap().until;
+    let until = cluster.nodes[0].running_core().lease(VOLUME).unwrap().until;
     until > Some(cluster.nodes[0].clock.read(cluster.now))
 }
 
 /// The leader is cut off with its lease, and a late rejection of a pre-vote makes raft-rs forget it on the voter.
 fn with_forgotten_leader() -> (Cluster, Term) {
     let mut cluster = Cluster::new(Setup::new(1));
-    cluster.create(&cluster.spec(VOLUME, 64, 3));
+    cluster.create_group(VOLUME, 64, 3);
     cluster.run(Duration::from_secs(2));
     assert_eq!(cluster.leader(VOLUME), Some(0));
     cluster.takes_notice = true;

@@ -3,24 +3,12 @@
 use std::time::Duration;
 
 use cairn_api::block::{BlockError, BlockOp};
-use cairn_api::ids::GroupId;
-use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::event::DeviceId;
-use cairn_core::map::Slot;
 use cairn_sim::cluster::{Cluster, SECOND};
 
-use crate::lost_blocks::{is_readable, on_small_disks, write};
-
-const VOLUME: GroupId = GroupId(2);
-
-fn corrupt_everywhere(cluster: &mut Cluster, lba: u64) {
-    for node in &mut cluster.nodes {
-        let Slot::Data { block, .. } = node.core.as_ref().unwrap().map(VOLUME).unwrap().slot(Lba(lba)) else {
-            panic!("nothing at block {lba}")
-        };
-        assert!(node.disk.rot(block.0 * BLOCK_BYTES));
-    }
-}
+use crate::common::VOLUME;
+use crate::lost_blocks::{is_readable, on_small_disks, rot, write};
 
 fn written(replicas: usize) -> (Cluster, DeviceId) {
     let (mut cluster, _, device) = on_small_disks(replicas, 1024);
@@ -39,7 +27,7 @@ fn a_power_loss_right_after_a_failed_read_hides_nothing() {
     for (replicas, losses) in [(1, &[3][..]), (1, &[3, 130]), (1, &[3, 4]), (3, &[3]), (3, &[3, 130])] {
         let (mut cluster, device) = written(replicas);
         for lba in losses {
-            corrupt_everywhere(&mut cluster, *lba);
+            rot(&mut cluster, 0..replicas, *lba);
             assert!(!is_readable(&mut cluster, device, *lba));
         }
         for node in 0..replicas {
@@ -58,7 +46,7 @@ fn a_power_loss_right_after_a_failed_read_hides_nothing() {
 #[test]
 fn a_loss_that_is_stored_costs_no_further_checkpoint() {
     let (mut cluster, device) = written(1);
-    corrupt_everywhere(&mut cluster, 3);
+    rot(&mut cluster, 0..1, 3);
     assert!(!is_readable(&mut cluster, device, 3));
     let checkpoints = cluster.space.checkpoints;
     (0..5).for_each(|_| assert!(!is_readable(&mut cluster, device, 3)));
@@ -68,7 +56,7 @@ fn a_loss_that_is_stored_costs_no_further_checkpoint() {
 #[test]
 fn a_read_fails_in_the_end_although_its_loss_cannot_be_stored() {
     let (mut cluster, device) = written(1);
-    corrupt_everywhere(&mut cluster, 3);
+    rot(&mut cluster, 0..1, 3);
     // No write hangs, but a checkpoint takes longer than a client should wait.
     cluster.nodes[0].write_latency = Some((9 * SECOND, 9 * SECOND + 1));
     let (offset, length, checkpoints) = (3 * BLOCK_BYTES, BLOCK_SIZE, cluster.space.checkpoints);

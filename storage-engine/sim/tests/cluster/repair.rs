@@ -3,40 +3,32 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockError, BlockOp, BlockReply};
+use cairn_api::block::{BlockError, BlockOp};
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 use cairn_core::event::{Command, CommandReply, DamageCounts, DeviceId, GroupSpec};
-use cairn_core::map::{MapRun, Slot};
+use cairn_core::map::MapRun;
 
 use cairn_history::content::{self, SECTOR};
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, read_bytes};
-use cairn_sim::workload::Workload;
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, ops, read_bytes};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_device, with_load};
+
 const BLOCKS: u64 = 600;
 
 fn write(first: u64, blocks: u64, byte: u8) -> BlockOp {
-    let data = Bytes::from(vec![byte; (blocks * BLOCK_BYTES) as usize]);
-    let offset = first * BLOCK_BYTES;
-    BlockOp::Write { offset, data }
+    ops::write(first * BLOCK_BYTES, vec![byte; (blocks * BLOCK_BYTES) as usize])
 }
 
 fn read(first: u64, blocks: u64) -> BlockOp {
-    BlockOp::Read {
-        offset: first * BLOCK_BYTES,
-        length: blocks as u32 * BLOCK_SIZE,
-    }
+    ops::read(first * BLOCK_BYTES, blocks as u32 * BLOCK_SIZE)
 }
 
 /// A volume on three nodes whose blocks 0 to 63 hold fives, with a device on node 0, which leads.
 fn volume(seed: u64) -> (Cluster, GroupSpec, DeviceId) {
-    let mut cluster = Cluster::new(Setup::new(seed));
-    let spec = cluster.spec(VOLUME, BLOCKS, 3);
-    cluster.create(&spec);
-    let device = cluster.open(0, &spec);
-    assert_eq!(cluster.call(0, device, write(0, 64, 5)), Ok(BlockReply::Done));
+    let (mut cluster, spec, device) = with_device(Setup::new(seed), BLOCKS, 3);
+    cluster.perform(0, device, write(0, 64, 5));
     let is_led_here = cluster.run_until(Duration::from_secs(10), |cluster| cluster.leader(VOLUME) == Some(0));
     assert!(is_led_here, "leadership does not move to the consumer");
     // Long enough for every follower to have applied it, and for the log to have vouched for it.
@@ -44,17 +36,8 @@ fn volume(seed: u64) -> (Cluster, GroupSpec, DeviceId) {
     (cluster, spec, device)
 }
 
-/// Where a block of the volume is on a node's disk, in bytes.
-fn place(cluster: &Cluster, node: usize, lba: u64) -> u64 {
-    let map = cluster.nodes[node].core.as_ref().unwrap().map(VOLUME).unwrap();
-    let Slot::Data { block, .. } = map.slot(Lba(lba)) else {
-        panic!("nothing at block {lba} of node {node}")
-    };
-    block.0 * BLOCK_BYTES
-}
-
 fn rot(cluster: &mut Cluster, node: usize, lba: u64) {
-    let offset = place(cluster, node, lba);
+    let offset = cluster.nodes[node].place_of(VOLUME, lba);
     cluster.nodes[node].disk.rot(offset);
 }
 
@@ -105,7 +88,7 @@ fn a_rotten_block_is_repaired_before_the_reply_and_on_the_disk() {
 #[test]
 fn a_block_that_cannot_be_read_is_repaired_and_the_ones_beside_it_are_left_alone() {
     let (mut cluster, _, device) = volume(601);
-    let offset = place(&cluster, 0, 33);
+    let offset = cluster.nodes[0].place_of(VOLUME, 33);
     cluster.nodes[0].disk.spoil(offset);
     let written = cluster.nodes[0].disk.bytes_written;
     reads_as(&mut cluster, device, 0, 64, 5);
@@ -122,7 +105,7 @@ fn different_blocks_come_from_different_peers() {
     for (node, lba) in [(0, 3), (0, 9), (1, 3), (2, 9), (1, 20)] {
         rot(&mut cluster, node, lba);
     }
-    let offset = place(&cluster, 2, 4);
+    let offset = cluster.nodes[2].place_of(VOLUME, 4);
     cluster.nodes[2].disk.spoil(offset);
     rot(&mut cluster, 0, 4);
     reads_as(&mut cluster, device, 0, 64, 5);
@@ -147,17 +130,14 @@ fn a_block_that_all_have_lost_is_an_error_and_never_data() {
     assert!(cluster.call(0, device, read(7, 1)).is_err());
     assert_eq!(damage(&mut cluster, 0), counts(1, 0, 1), "counted once");
     // What is written anew is whole again.
-    assert_eq!(cluster.call(0, device, write(7, 1, 6)), Ok(BlockReply::Done));
+    cluster.perform(0, device, write(7, 1, 6));
     reads_as(&mut cluster, device, 7, 1, 6);
 }
 
 #[test]
 fn a_group_of_one_has_nobody_to_ask() {
-    let mut cluster = Cluster::new(Setup::new(604));
-    let spec = cluster.spec(VOLUME, BLOCKS, 1);
-    cluster.create(&spec);
-    let device = cluster.open(0, &spec);
-    assert_eq!(cluster.call(0, device, write(0, 16, 5)), Ok(BlockReply::Done));
+    let (mut cluster, _, device) = with_device(Setup::new(604), BLOCKS, 1);
+    cluster.perform(0, device, write(0, 16, 5));
     rot(&mut cluster, 0, 7);
     assert!(matches!(cluster.call(0, device, read(0, 16)), Err(BlockError::Io(_))));
     reads_as(&mut cluster, device, 8, 8, 5);
@@ -173,9 +153,7 @@ fn a_reader_waits_while_the_only_good_copy_is_stopped() {
         cluster.pause(1, stopped);
         let resumed = cluster.now + stopped;
         let tag = cluster.submit(0, device, read(0, 64));
-        let replied = cluster.run_until(Duration::from_secs(30), |cluster| {
-            cluster.nodes[0].replies.contains_key(&(device, tag))
-        });
+        let replied = cluster.await_reply(0, device, tag, Duration::from_secs(30));
         assert!(replied && cluster.now >= resumed);
         let bytes = read_bytes(cluster.take_reply(0, device, tag).unwrap());
         assert!(bytes.iter().all(|byte| *byte == 5));
@@ -197,8 +175,7 @@ fn after_a_while_an_absent_member_is_waited_for_no_longer() {
     assert!(matches!(reply, Err(BlockError::Io(_))), "{reply:?}");
     let waited = cluster.now - begun;
     assert!((20 * SECOND..25 * SECOND).contains(&waited), "{waited} ns");
-    cluster.start(2);
-    cluster.await_recovery();
+    cluster.recover(2);
     cluster.run(Duration::from_secs(1));
     reads_as(&mut cluster, device, 0, 64, 5);
     cluster.run(Duration::from_secs(1));
@@ -210,14 +187,14 @@ fn a_write_back_waits_for_the_log_to_vouch_for_its_frame() {
     // Rot in the very last durable frame, noticed at once: the repair must not touch what recovery would look at.
     for seed in 610..620 {
         let (mut cluster, _, device) = volume(seed);
-        assert_eq!(cluster.call(0, device, write(100, 8, 9)), Ok(BlockReply::Done));
+        cluster.perform(0, device, write(100, 8, 9));
         // With the next write the peers hear that the first one is committed; its frame, which vouches here, takes long.
         cluster.nodes[0].write_latency = Some((40 * MILLISECOND, 40 * MILLISECOND));
         cluster.submit(0, device, write(200, 1, 1));
         cluster.run(Duration::from_millis(2));
         cluster.nodes[0].write_latency = None;
         rot(&mut cluster, 0, 103);
-        let offset = place(&cluster, 0, 103);
+        let offset = cluster.nodes[0].place_of(VOLUME, 103);
         let rotten = cluster.nodes[0].disk.read(offset, BLOCK_SIZE);
         let written = cluster.nodes[0].disk.bytes_written;
         reads_as(&mut cluster, device, 100, 8, 9);
@@ -233,11 +210,8 @@ fn a_write_back_waits_for_the_log_to_vouch_for_its_frame() {
 #[test]
 fn rot_and_bad_sectors_under_load_are_never_seen() {
     for seed in 620..626 {
-        let mut cluster = Cluster::new(Setup::new(seed));
-        let spec = cluster.spec(VOLUME, BLOCKS, 3);
-        cluster.create(&spec);
+        let (mut cluster, mut load) = with_load(Setup::new(seed), BLOCKS, 3);
         let mut rng = Rng::new(seed);
-        let mut load = Workload::new(spec.clone(), seed);
         load.open(&mut cluster, 0);
         load.run(&mut cluster, SECOND);
         for _ in 0..20 {
@@ -256,7 +230,7 @@ fn rot_and_bad_sectors_under_load_are_never_seen() {
         }
         let leader = cluster.leader(VOLUME).unwrap();
         assert!(damage(&mut cluster, leader).repaired > 0);
-        cluster.quiesce(&spec);
+        cluster.quiesce(&load.spec);
     }
 }
 
@@ -274,11 +248,8 @@ fn spoil_some(cluster: &mut Cluster, node: usize, rng: &mut Rng) {
 #[test]
 fn power_cuts_in_the_middle_of_repairs_do_no_harm() {
     for seed in 630..642 {
-        let mut cluster = Cluster::new(Setup::new(seed));
-        let spec = cluster.spec(VOLUME, BLOCKS, 3);
-        cluster.create(&spec);
+        let (mut cluster, mut load) = with_load(Setup::new(seed), BLOCKS, 3);
         let mut rng = Rng::new(seed);
-        let mut load = Workload::new(spec.clone(), seed);
         load.open(&mut cluster, 0);
         load.run(&mut cluster, SECOND);
         load.drain(&mut cluster, 20 * SECOND);
@@ -292,15 +263,14 @@ fn power_cuts_in_the_middle_of_repairs_do_no_harm() {
         load.run(&mut cluster, pause);
         cluster.crash(leader);
         load.drop_crashed(&cluster);
-        cluster.start(leader);
-        cluster.await_recovery();
+        cluster.recover(leader);
         assert!(cluster.nodes[leader].failure.is_none());
         load.mix.write = 40;
         load.open(&mut cluster, leader);
         load.run(&mut cluster, 4 * SECOND);
         load.drain(&mut cluster, 20 * SECOND);
         load.verify_all(&mut cluster, load.clients.len() - 1);
-        cluster.quiesce(&spec);
+        cluster.quiesce(&load.spec);
     }
 }
 
@@ -335,11 +305,8 @@ fn a_follower_catches_up_from_a_leader_whose_old_entries_have_rotted() {
         setup.limits.headers_kept_max = 64;
         // No checkpoint cuts the log while the follower is away.
         setup.limits.space.window_segments_max = Some(32);
-        let mut cluster = Cluster::new(setup);
-        let spec = cluster.spec(VOLUME, 200, 3);
-        cluster.create(&spec);
+        let (mut cluster, mut load) = with_load(setup, 200, 3);
         let mut rng = Rng::new(seed);
-        let mut load = Workload::new(spec.clone(), seed);
         load.mix.write = 60;
         load.open(&mut cluster, 0);
         load.run(&mut cluster, SECOND);
@@ -361,7 +328,7 @@ fn a_follower_catches_up_from_a_leader_whose_old_entries_have_rotted() {
         cluster.start(2);
         load.run(&mut cluster, SECOND);
         load.drain(&mut cluster, 20 * SECOND);
-        cluster.quiesce(&spec);
+        cluster.quiesce(&load.spec);
         for node in 0..3 {
             load.verify_all(&mut cluster, 0);
             cluster.run(Duration::from_millis(500));
@@ -375,14 +342,10 @@ fn a_follower_catches_up_from_a_leader_whose_old_entries_have_rotted() {
 #[test]
 fn a_meta_replica_fetches_commands_that_its_disk_has_lost() {
     let mut cluster = Cluster::new(Setup::new(660));
-    let meta = cluster.spec(GroupId::META, 0, 3);
-    cluster.create(&meta);
-    let start = Command::StartApply {
-        group: GroupId::META,
-        applied: LogIndex(0),
-    };
+    cluster.create_group(GroupId::META, 0, 3);
+    let start = commands::start_apply(LogIndex(0));
     for node in 0..3 {
-        assert_eq!(cluster.command(node, start.clone()), Ok(CommandReply::Done));
+        cluster.execute(node, start.clone());
     }
     let leader = cluster.await_leader(GroupId::META, Duration::from_secs(10));
     for i in 0..20_u8 {
@@ -401,10 +364,8 @@ fn a_meta_replica_fetches_commands_that_its_disk_has_lost() {
             cluster.nodes[victim].disk.rot(offset);
         }
     }
-    cluster.crash(victim);
-    cluster.start(victim);
-    cluster.await_recovery();
-    assert_eq!(cluster.command(victim, start), Ok(CommandReply::Done));
+    cluster.restart(victim);
+    cluster.execute(victim, start);
     cluster.run(Duration::from_secs(5));
     let node = &cluster.nodes[victim];
     assert_eq!(node.failure, None);

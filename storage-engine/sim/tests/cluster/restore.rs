@@ -10,13 +10,13 @@ use bytes::Bytes;
 use cairn_api::block::{Allocation, BlockError, BlockOp, BlockReply, Tag};
 use cairn_api::client::ClientId;
 use cairn_api::holder::Holder;
-use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_core::event::{Base, CHUNK_BLOCKS, Command, CommandReply, DeviceId, GroupSpec, RestoreStep, Supplied};
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::VOLUME;
+
 const CHUNKS: u64 = 96;
 const BLOCKS: u64 = CHUNKS * CHUNK_BLOCKS;
 /// The client's node, which has no replica and never crashes: so each of its requests has an outcome.
@@ -47,10 +47,10 @@ fn supply(chunk: u64, with_zeros: bool) -> RestoreStep {
 }
 
 const fn read(blocks: &Range<u64>) -> BlockOp {
-    BlockOp::Read {
-        offset: blocks.start * BLOCK_BYTES,
-        length: ((blocks.end - blocks.start) * BLOCK_BYTES) as u32,
-    }
+    ops::read(
+        blocks.start * BLOCK_BYTES,
+        ((blocks.end - blocks.start) * BLOCK_BYTES) as u32,
+    )
 }
 
 struct World {
@@ -64,10 +64,7 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut setup = Setup {
-            nodes: 4,
-            ..Setup::new(seed)
-        };
+        let mut setup = Setup::new(seed).with_nodes(4);
         (setup.limits.headers_kept_max, setup.limits.log_kept_max) = (64, 40);
         if seed.is_multiple_of(2) {
             setup.limits.map_bytes_max = 8 << 10;
@@ -135,10 +132,7 @@ impl World {
         let (offset, data): (u64, Bytes) = (blocks.start * BLOCK_BYTES, content(blocks.clone().map(|_| value)));
         self.expected[blocks.start as usize..blocks.end as usize].fill(value);
         let op: BlockOp = if value == 0 {
-            BlockOp::Trim {
-                offset,
-                length: data.len() as u64,
-            }
+            ops::trim(offset, data.len() as u64)
         } else {
             BlockOp::Write { offset, data }
         };
@@ -152,7 +146,7 @@ impl World {
         }
         if self.rng.chance(20) {
             self.cluster.run(Duration::from_micros(self.rng.below(500)));
-            self.heal();
+            self.cluster.heal_and_recover();
             let node: usize = self.rng.pick(3);
             match self.rng.below(4) {
                 0 => self.cluster.isolate(node),
@@ -162,16 +156,6 @@ impl World {
             }
         }
         assert_eq!(self.reply(tag), BlockReply::Done);
-    }
-
-    fn heal(&mut self) {
-        self.cluster.heal();
-        for node in 0..3 {
-            if !self.cluster.nodes[node].is_running() {
-                self.cluster.start(node);
-            }
-        }
-        self.cluster.await_recovery();
     }
 }
 
@@ -192,7 +176,7 @@ fn what_is_fetched_never_replaces_what_was_written_or_trimmed() {
             }
         }
         (0..10).for_each(|_| world.race());
-        world.heal();
+        world.cluster.heal_and_recover();
         for node in world.cluster.quiesce(&world.spec) {
             assert_eq!(world.cluster.status(node, VOLUME).base, None, "seed {seed}");
         }
@@ -229,10 +213,7 @@ fn what_is_missing_is_never_taken_for_zeros() {
     world.check(60..80);
 
     // A part of a block is merged with what the backup has there.
-    let half = BlockOp::Write {
-        offset: 240 * BLOCK_BYTES,
-        data: content([backed_up(240)].into_iter()).slice(..2048),
-    };
+    let half = ops::write(240 * BLOCK_BYTES, content([backed_up(240)].into_iter()).slice(..2048));
     let tag: Tag = world.cluster.submit(CLIENT, world.device, half);
     world.reply(tag);
     world.check(240..241);
@@ -252,11 +233,9 @@ fn what_is_missing_is_never_taken_for_zeros() {
 #[test]
 fn what_the_backup_lacks_fails_on_every_replica_unless_a_client_has_written_it() {
     let mut world: World = World::new(1);
-    let write: BlockOp = BlockOp::Write {
-        offset: 9 * BLOCK_BYTES,
-        data: content([7].into_iter()),
-    };
-    assert_eq!(world.cluster.call(CLIENT, world.device, write), Ok(BlockReply::Done));
+    world
+        .cluster
+        .write(CLIENT, world.device, 9 * BLOCK_BYTES, content([7].into_iter()));
     world.expected[9] = 7;
     let mark = |standby: Option<Holder>| RestoreStep::MarkLost { blocks: 8..11, standby };
     world.ask(&mark(None));

@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::GroupId;
-use cairn_api::units::{BLOCK_BYTES, Lba};
+use cairn_api::units::BLOCK_BYTES;
 use cairn_core::config::ScrubSettings;
 use cairn_core::event::{Command, CommandReply, DamageCounts, ScrubReport, ScrubRequest, ScrubStatus};
-use cairn_core::map::Slot;
 use cairn_sim::cluster::{Cluster, Setup};
 
 const SIZES: [u64; 3] = [600, 3000, 40];
@@ -25,8 +23,7 @@ fn cluster_with(scrub: ScrubSettings) -> Cluster {
     setup.limits.scrub = scrub;
     let mut cluster = Cluster::new(setup);
     for (number, blocks) in SIZES.into_iter().enumerate() {
-        let spec = cluster.spec(volume(number), blocks, 3);
-        cluster.create(&spec);
+        let spec = cluster.create_group(volume(number), blocks, 3);
         let device = cluster.open(0, &spec);
         let places: &[(u64, u64)] = match number {
             0 => &[(7, 8), (300, 8)],
@@ -36,8 +33,7 @@ fn cluster_with(scrub: ScrubSettings) -> Cluster {
         for (first, count) in places {
             let data = Bytes::from(vec![number as u8 + 1; (count * BLOCK_BYTES) as usize]);
             let offset = first * BLOCK_BYTES;
-            let written = cluster.call(0, device, BlockOp::Write { offset, data });
-            assert_eq!(written, Ok(BlockReply::Done));
+            cluster.write(0, device, offset, data);
         }
         cluster.close(0, device);
     }
@@ -54,14 +50,9 @@ fn quiet() -> Cluster {
     })
 }
 
-fn ask(cluster: &mut Cluster, node: usize, request: ScrubRequest) {
-    let asked = cluster.command(node, Command::Scrub(request));
-    assert_eq!(asked, Ok(CommandReply::Done));
-}
-
 fn begin(cluster: &mut Cluster, node: usize, bytes_per_s: u64) {
     let bytes_per_s = Some(bytes_per_s);
-    ask(cluster, node, ScrubRequest::Begin { bytes_per_s });
+    cluster.execute(node, Command::Scrub(ScrubRequest::Begin { bytes_per_s }));
 }
 
 fn status(cluster: &mut Cluster, node: usize) -> ScrubStatus {
@@ -84,15 +75,6 @@ fn finished(cluster: &mut Cluster, node: usize) -> ScrubReport {
         return last.expect("no pass has ended").0;
     }
     panic!("the pass does not end: {:?}", status(cluster, node));
-}
-
-/// Spoils a block of a volume on a node.
-fn rot(cluster: &mut Cluster, node: usize, number: usize, lba: u64) {
-    let map = cluster.nodes[node].core.as_ref().unwrap().map(volume(number)).unwrap();
-    let Slot::Data { block, .. } = map.slot(Lba(lba)) else {
-        panic!("nothing at block {lba} of {number}")
-    };
-    assert!(cluster.nodes[node].disk.rot(block.0 * BLOCK_BYTES));
 }
 
 #[test]
@@ -130,7 +112,7 @@ fn the_pace_is_kept() {
 fn rot_is_repaired_though_nobody_reads() {
     let mut cluster = quiet();
     for (number, lba) in [(0, 9), (1, 255), (1, 1256), (2, 39)] {
-        rot(&mut cluster, 2, number, lba);
+        cluster.nodes[2].rot_block(volume(number), lba);
     }
     begin(&mut cluster, 2, 1 << 30);
     let report = finished(&mut cluster, 2);
@@ -147,7 +129,7 @@ fn rot_is_repaired_though_nobody_reads() {
 #[test]
 fn what_nobody_has_is_counted_and_passed_over() {
     let mut cluster = quiet();
-    (0..3).for_each(|node| rot(&mut cluster, node, 1, 1300));
+    (0..3).for_each(|node| cluster.nodes[node].rot_block(volume(1), 1300));
     begin(&mut cluster, 0, 1 << 30);
     let report = finished(&mut cluster, 0);
     assert_eq!((report.damage.found, report.damage.unrepairable), (1, 1));
@@ -157,7 +139,7 @@ fn what_nobody_has_is_counted_and_passed_over() {
 #[test]
 fn a_pass_waits_for_a_peer_that_is_away() {
     let mut cluster = quiet();
-    rot(&mut cluster, 0, 2, 3);
+    cluster.nodes[0].rot_block(volume(2), 3);
     cluster.crash(1);
     cluster.crash(2);
     begin(&mut cluster, 0, 1 << 30);
@@ -181,7 +163,7 @@ fn passes_begin_by_themselves_and_can_be_stopped() {
     cluster.run(Duration::from_secs(20));
     let first = status(&mut cluster, 0);
     assert!(first.running.is_some(), "{first:?}");
-    ask(&mut cluster, 0, ScrubRequest::Stop);
+    cluster.execute(0, Command::Scrub(ScrubRequest::Stop));
     let stopped = status(&mut cluster, 0);
     assert_eq!((stopped.running, stopped.last), (None, None));
     assert!(
@@ -200,15 +182,14 @@ fn passes_begin_by_themselves_and_can_be_stopped() {
 #[test]
 fn a_volume_that_goes_takes_nothing_of_the_pass_with_it() {
     let mut cluster = quiet();
-    rot(&mut cluster, 0, 1, 100);
+    cluster.nodes[0].rot_block(volume(1), 100);
     cluster.crash(1);
     cluster.crash(2);
     begin(&mut cluster, 0, 1 << 30);
     // In the middle of a repair that cannot end.
     cluster.run(Duration::from_secs(2));
     assert!(status(&mut cluster, 0).running.is_some());
-    let dropped = cluster.command(0, Command::DropGroup(volume(1)));
-    assert_eq!(dropped, Ok(CommandReply::Done));
+    cluster.execute(0, Command::DropGroup(volume(1)));
     let report = finished(&mut cluster, 0);
     assert!(report.blocks < WRITTEN, "{report:?}");
 }
@@ -217,22 +198,18 @@ fn a_volume_that_goes_takes_nothing_of_the_pass_with_it() {
 fn single_blocks_count_for_more_than_they_are() {
     let mut cluster = quiet();
     let number = SIZES.len();
-    let spec = cluster.spec(volume(number), 800, 3);
-    cluster.create(&spec);
+    let spec = cluster.create_group(volume(number), 800, 3);
     let device = cluster.open(0, &spec);
     let singles = 400;
     for at in 0..singles {
-        let data = Bytes::from(vec![9; BLOCK_BYTES as usize]);
-        let offset = 2 * at * BLOCK_BYTES;
-        let written = cluster.call(0, device, BlockOp::Write { offset, data });
-        assert_eq!(written, Ok(BlockReply::Done));
+        cluster.write(0, device, 2 * at * BLOCK_BYTES, vec![9; BLOCK_BYTES as usize]);
     }
     cluster.close(0, device);
     cluster.run(Duration::from_secs(1));
     // Next to each other in the order of the pass; nobody has the second one.
-    rot(&mut cluster, 2, number, 100);
-    (0..3).for_each(|node| rot(&mut cluster, node, number, 102));
-    rot(&mut cluster, 2, number, 106);
+    cluster.nodes[2].rot_block(volume(number), 100);
+    (0..3).for_each(|node| cluster.nodes[node].rot_block(volume(number), 102));
+    cluster.nodes[2].rot_block(volume(number), 106);
     begin(&mut cluster, 2, 1 << 20);
     let report = finished(&mut cluster, 2);
     assert_eq!((report.damage.found, report.damage.unrepairable), (3, 1));

@@ -3,19 +3,15 @@
 use std::time::Duration;
 
 use cairn_api::block::{BlockError, BlockOp, BlockReply, RESERVATIONS_BYTES_MAX, Tag};
-use cairn_api::ids::GroupId;
 use cairn_core::event::{Command, DeviceId, GroupSpec};
-use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_volume};
 
 fn cluster(seed: u64) -> (Cluster, GroupSpec) {
     let mut setup: Setup = Setup::new(seed);
     (setup.limits.headers_kept_max, setup.limits.log_kept_max) = (64, 40);
-    let mut cluster: Cluster = Cluster::new(setup);
-    let spec: GroupSpec = cluster.spec(VOLUME, 256, 3);
-    cluster.create(&spec);
-    (cluster, spec)
+    with_volume(setup, 256, 3)
 }
 
 #[test]
@@ -42,14 +38,7 @@ fn one_of_several_compare_and_writes_wins_although_the_leader_fails() {
                 BlockReply::Miscompare(600)
             ]
         );
-        let found = read_bytes(cluster.call(
-            node,
-            device,
-            BlockOp::Read {
-                offset: 4183,
-                length: 426,
-            },
-        ));
+        let found = cluster.read(node, device, 4183, 426);
         assert_eq!(found, [vec![0], vec![1; 424], vec![0]].concat());
     }
 }
@@ -71,25 +60,14 @@ fn reservations_survive_replay_checkpoints_and_a_state_transfer() {
             )
             .unwrap();
         for _ in 0..if is_left_behind { 400 } else { 0 } {
-            cluster
-                .call(
-                    0,
-                    device,
-                    BlockOp::Write {
-                        offset: 0,
-                        data: vec![1; 65536].into(),
-                    },
-                )
-                .unwrap();
+            cluster.call(0, device, ops::write(0, vec![1; 65536])).unwrap();
             cluster.run(Duration::from_millis(10));
         }
         cluster.start(2);
         cluster.quiesce(&spec);
         assert_eq!(cluster.nodes[2].caught_up_bytes > 0, is_left_behind);
         for _ in 0..2 {
-            (0..3).for_each(|node| cluster.crash(node));
-            (0..3).for_each(|node| cluster.start(node));
-            cluster.await_recovery();
+            cluster.restart_together(0..3);
             let device: DeviceId = cluster.open(0, &spec);
             assert_eq!(
                 read_bytes(cluster.call(0, device, BlockOp::Reservations { replace: None })),

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use cairn_api::ids::GroupId;
-use cairn_core::event::Command;
-
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, MICROSECOND, MILLISECOND, SECOND, Setup};
+use cairn_sim::cluster::{Cluster, MICROSECOND, MILLISECOND, SECOND, Setup, commands};
 use cairn_sim::workload::Workload;
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::with_load;
+
 const SEEDS: std::ops::Range<u64> = 1000..1050;
 /// Seeds that have found something: appends that named entries from further back than their index (raft-rs's
 /// `batch_append` after a next index had gone back).
@@ -51,28 +49,13 @@ fn disturb(cluster: &mut Cluster, load: &mut Workload, rng: &mut Rng) {
     let other = (node + 1 + rng.pick(2)) % 3;
     match rng.below(14) {
         0 | 1 if cluster.nodes[node].is_running() => cluster.crash(node),
-        2 => {
-            (0..3)
-                .filter(|node| cluster.nodes[*node].is_running())
-                .collect::<Vec<_>>()
-                .into_iter()
-                .for_each(|node| {
-                    cluster.crash(node);
-                });
-        }
+        2 => (0..3).for_each(|node| cluster.crash_if_running(node)),
         3 => cluster.pause(node, rng.between(10 * MILLISECOND, 3 * SECOND)),
         4 => cluster.isolate(node),
         5 => cluster.block(node, other),
         6 => cluster.break_link(node, other),
         7 => {
-            let spec = load.spec.clone();
-            cluster.start_command(
-                node,
-                Command::Detach {
-                    spec,
-                    force: rng.chance(50),
-                },
-            );
+            cluster.start_command(node, commands::detach(&load.spec, rng.chance(50)));
         }
         8 => cluster.nodes[node].write_latency = Some((MILLISECOND, rng.between(2, 400) * MILLISECOND)),
         9 => cluster.nodes[node].write_latency = None,
@@ -101,10 +84,7 @@ fn reopen(cluster: &mut Cluster, load: &mut Workload, rng: &mut Rng) {
 
 fn soak(seed: u64) -> u64 {
     let mut rng = Rng::new(seed ^ 0x50AC);
-    let mut cluster = Cluster::new(setup(seed, &mut rng));
-    let spec = cluster.spec(VOLUME, rng.between(40, 600), 3);
-    cluster.create(&spec);
-    let mut load = Workload::new(spec.clone(), seed);
+    let (mut cluster, mut load) = with_load(setup(seed, &mut rng), rng.between(40, 600), 3);
     for _ in 0..rng.between(4, 10) {
         reopen(&mut cluster, &mut load, &mut rng);
         load.run(&mut cluster, rng.between(20, 900) * MILLISECOND);
@@ -114,9 +94,7 @@ fn soak(seed: u64) -> u64 {
     cluster.heal();
     for node in 0..3 {
         cluster.nodes[node].write_latency = None;
-        if !cluster.nodes[node].is_running() {
-            cluster.start(node);
-        }
+        cluster.start_if_down(node);
         cluster.resume(node);
     }
     cluster.await_recovery();
@@ -136,7 +114,7 @@ fn soak(seed: u64) -> u64 {
         "the healed cluster takes no writes"
     );
     load.verify_all(&mut cluster, 0);
-    cluster.quiesce(&spec);
+    cluster.quiesce(&load.spec);
     load.history.acknowledged
 }
 

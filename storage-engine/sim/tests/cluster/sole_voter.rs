@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::block::BlockOp;
 use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_core::event::{Command, GroupSpec, Member, MemberChange, Salvage};
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops};
 
+use crate::common::{VOLUME, with_device};
 use crate::members::newcomer;
 
-const VOLUME: GroupId = GroupId(2);
 const LEARNER: usize = 1;
 const CLIENT: usize = 2;
 const LIMIT: Duration = Duration::from_secs(20);
@@ -38,9 +38,7 @@ fn with_learner(seed: u64, group: GroupId, blocks: u64) -> (Cluster, GroupSpec, 
 
 /// The first node restarts, and its disk stalls before its election timeout ends.
 fn restart_and_stall(cluster: &mut Cluster) {
-    cluster.crash(0);
-    cluster.start(0);
-    cluster.await_recovery();
+    cluster.restart(0);
     cluster.hang_disk(0, 3600 * SECOND, false);
 }
 
@@ -49,15 +47,11 @@ fn lose_power(cluster: &mut Cluster) {
     cluster.nodes[0].disk.hold_back();
     cluster.crash(0);
     cluster.heal_disk(0);
-    cluster.start(0);
-    cluster.await_recovery();
+    cluster.recover(0);
 }
 
 fn write_of(byte: u8) -> BlockOp {
-    BlockOp::Write {
-        offset: 0,
-        data: vec![byte; 4096].into(),
-    }
+    ops::write(0, vec![byte; 4096])
 }
 
 #[test]
@@ -65,18 +59,17 @@ fn a_move_keeps_what_is_written_after_a_power_loss_in_the_election() {
     for seed in 1..5 {
         let (mut cluster, spec, learner) = with_learner(seed, VOLUME, 64);
         let device = cluster.open(CLIENT, &spec);
-        assert_eq!(cluster.call(CLIENT, device, write_of(1)), Ok(BlockReply::Done));
+        cluster.perform(CLIENT, device, write_of(1));
         restart_and_stall(&mut cluster);
         cluster.submit(CLIENT, device, write_of(2));
         cluster.run(Duration::from_secs(3));
         cluster.isolate(LEARNER);
         lose_power(&mut cluster);
-        assert_eq!(cluster.call(CLIENT, device, write_of(3)), Ok(BlockReply::Done));
+        cluster.perform(CLIENT, device, write_of(3));
         cluster.heal();
         change(&mut cluster, VOLUME, MemberChange::Promote(learner.replica));
         change(&mut cluster, VOLUME, MemberChange::Remove(ReplicaId(1)));
-        let (offset, length) = (0, 4096);
-        let read = read_bytes(cluster.call(CLIENT, device, BlockOp::Read { offset, length }));
+        let read = cluster.read(CLIENT, device, 0, 4096);
         assert!(read == vec![3; 4096], "seed {seed}: the block has {}", read[0]);
     }
 }
@@ -107,11 +100,8 @@ fn a_disk_that_is_slower_than_the_election_timeout_gets_its_leader() {
 
 #[test]
 fn a_salvage_applies_no_uncommitted_entry_before_it_is_durable() {
-    let mut cluster = Cluster::new(Setup::new(9));
-    let spec = cluster.spec(VOLUME, 64, 3);
-    cluster.create(&spec);
-    let device = cluster.open(0, &spec);
-    assert_eq!(cluster.call(0, device, write_of(1)), Ok(BlockReply::Done));
+    let (mut cluster, spec, device) = with_device(Setup::new(9), 64, 3);
+    cluster.perform(0, device, write_of(1));
     (1..3).for_each(|node| cluster.crash(node));
     cluster.submit(0, device, write_of(2));
     cluster.run(Duration::from_secs(3));

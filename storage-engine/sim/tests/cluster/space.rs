@@ -4,21 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply};
-use cairn_api::ids::GroupId;
 use cairn_core::event::DeviceId;
 
-use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::with_device;
+
 const LENGTH: u64 = 64 << 10;
-
-fn cluster(seed: u64, disk_mib: u64) -> Cluster {
-    Cluster::new(Setup {
-        disk_bytes: disk_mib << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(seed)
-    })
-}
 
 fn write(cluster: &mut Cluster, device: DeviceId, slot: u64, value: u64) {
     let byte = u8::try_from(value % 251).unwrap();
@@ -30,9 +22,7 @@ fn write(cluster: &mut Cluster, device: DeviceId, slot: u64, value: u64) {
 
 fn check(cluster: &mut Cluster, node: usize, device: DeviceId, values: &[u64]) {
     for (slot, value) in values.iter().enumerate() {
-        let offset = slot as u64 * LENGTH;
-        let length = u32::try_from(LENGTH).unwrap();
-        let bytes = read_bytes(cluster.call(node, device, BlockOp::Read { offset, length }));
+        let bytes = cluster.read(node, device, slot as u64 * LENGTH, u32::try_from(LENGTH).unwrap());
         let byte = u8::try_from(value % 251).unwrap();
         assert!(bytes.iter().all(|found| *found == byte), "slot {slot} value {value}");
     }
@@ -42,11 +32,8 @@ fn check(cluster: &mut Cluster, node: usize, device: DeviceId, values: &[u64]) {
 #[test]
 fn a_volume_is_overwritten_many_times_its_disk() {
     for seed in 900..903 {
-        let mut cluster = cluster(seed, 96);
-        let slots = 400_u64;
-        let spec = cluster.spec(VOLUME, slots * LENGTH / 4096, 3);
-        cluster.create(&spec);
-        let device = cluster.open(0, &spec);
+        let (setup, slots) = (Setup::new(seed).with_small_disks(96), 400_u64);
+        let (mut cluster, spec, device) = with_device(setup, slots * LENGTH / 4096, 3);
         let mut values = vec![0; slots as usize];
         let mut draw = seed;
         for value in 1..6000_u64 {
@@ -59,11 +46,7 @@ fn a_volume_is_overwritten_many_times_its_disk() {
         }
         check(&mut cluster, 0, device, &values);
         cluster.quiesce(&spec);
-        for node in 0..3 {
-            cluster.crash(node);
-            cluster.start(node);
-        }
-        cluster.await_recovery();
+        cluster.restart_in_turn(0..3);
         cluster.run(Duration::from_secs(4));
         let device = cluster.open(1, &spec);
         check(&mut cluster, 1, device, &values);
@@ -74,11 +57,8 @@ fn a_volume_is_overwritten_many_times_its_disk() {
 /// Trims free what they cover, on every replica, again and again.
 #[test]
 fn a_pool_is_filled_and_trimmed_ten_times() {
-    let mut cluster = cluster(910, 96);
-    let slots = 2000_u64;
-    let spec = cluster.spec(VOLUME, slots * LENGTH / 4096, 3);
-    cluster.create(&spec);
-    let device = cluster.open(0, &spec);
+    let (setup, slots) = (Setup::new(910).with_small_disks(96), 2000_u64);
+    let (mut cluster, spec, device) = with_device(setup, slots * LENGTH / 4096, 3);
     let mut filled = Vec::new();
     for round in 0..10 {
         let mut slot = 0;
@@ -92,20 +72,10 @@ fn a_pool_is_filled_and_trimmed_ten_times() {
             }
         }
         filled.push(slot);
-        let bytes = read_bytes(cluster.call(
-            0,
-            device,
-            BlockOp::Read {
-                offset: (slot - 1) * LENGTH,
-                length: u32::try_from(LENGTH).unwrap(),
-            },
-        ));
+        let bytes = cluster.read(0, device, (slot - 1) * LENGTH, u32::try_from(LENGTH).unwrap());
         assert!(bytes.iter().all(|byte| *byte == round + 1), "round {round}");
         let length = slot * LENGTH;
-        assert_eq!(
-            cluster.call(0, device, BlockOp::Trim { offset: 0, length }),
-            Ok(BlockReply::Done)
-        );
+        cluster.perform(0, device, BlockOp::Trim { offset: 0, length });
     }
     let (least, most) = (filled.iter().min().unwrap(), filled.iter().max().unwrap());
     assert!(*least > 900, "at least 56 of 96 MiB: {filled:?}");

@@ -4,34 +4,26 @@ use std::time::Duration;
 
 use cairn_api::block::{BlockError, BlockOp, BlockReply, Tag};
 use cairn_api::client::ClientId;
-use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
+use cairn_api::ids::{LogIndex, ReplicaId, SnapshotId};
 use cairn_core::event::{
     Account, Admission, AttachmentChange, Command, CommandError, CommandReply, DeviceId, GroupSpec, HistoryStep,
     Inquiry, MemberChange, Salvage, Since, Standing,
 };
-use cairn_sim::cluster::{Cluster, Setup, node_id, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, commands, node_id, ops, read_bytes};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_volume};
+
 const TIMEOUT: Duration = Duration::from_secs(10);
-const READ: BlockOp = BlockOp::Read {
-    offset: 0,
-    length: 4096,
-};
+const READ: BlockOp = ops::read(0, 4096);
 const STATUS: BlockOp = BlockOp::Status {
     offset: 0,
     length: 4096,
     extents_max: 1,
 };
-const TRIM: BlockOp = BlockOp::Trim {
-    offset: 0,
-    length: 4096,
-};
+const TRIM: BlockOp = ops::trim(0, 4096);
 
 fn write(byte: u8) -> BlockOp {
-    BlockOp::Write {
-        offset: 0,
-        data: vec![byte; 4096].into(),
-    }
+    ops::write(0, vec![byte; 4096])
 }
 
 const fn deleted_at(revision: u64) -> Standing {
@@ -52,9 +44,7 @@ impl World {
     fn new(seed: u64) -> Self {
         let mut setup = Setup::new(seed);
         (setup.limits.headers_kept_max, setup.limits.log_kept_max) = (64, 40);
-        let mut cluster = Cluster::new(setup);
-        let spec = cluster.spec(VOLUME, 256, 3);
-        cluster.create(&spec);
+        let (cluster, spec) = with_volume(setup, 256, 3);
         let mut world = Self { cluster, spec };
         world.fill(1, 1);
         world
@@ -63,7 +53,7 @@ impl World {
     fn fill(&mut self, byte: u8, times: usize) {
         let device = self.cluster.open(0, &self.spec);
         for _ in 0..times {
-            assert_eq!(self.cluster.call(0, device, write(byte)), Ok(BlockReply::Done));
+            self.cluster.perform(0, device, write(byte));
             self.cluster.run(Duration::from_millis(10));
         }
         self.cluster.close(0, device);
@@ -127,10 +117,7 @@ impl World {
 
     /// Opens connections, lets `replace` put `byte` into the volume, and tries each kind of request as the first of one.
     fn ends_connections(&mut self, byte: u8, replace: impl FnOnce(&mut Self)) {
-        let unaligned = BlockOp::Write {
-            offset: 7,
-            data: vec![9].into(),
-        };
+        let unaligned = ops::write(7, vec![9]);
         // A refusal ends all connections that are as old, so each is younger than those before it.
         let ops = [write(9), READ, STATUS, unaligned, TRIM];
         let older = Vec::from_iter(
@@ -155,7 +142,7 @@ impl World {
             self.holds(node, device, byte);
         }
         let device = self.open(1, 10);
-        assert_eq!(self.cluster.call(1, device, write(8)), Ok(BlockReply::Done));
+        self.cluster.perform(1, device, write(8));
     }
 }
 
@@ -168,10 +155,7 @@ fn a_deletion_ends_the_connections_of_earlier_catalogues() {
 fn a_revert_ends_older_connections() {
     let mut world = World::new(2);
     let (target, snapshot) = (SnapshotId(1), SnapshotId(2));
-    world.on_leader(Command::CreateSnapshot {
-        group: VOLUME,
-        snapshot: target,
-    });
+    world.on_leader(commands::create_snapshot(VOLUME, target));
     world.fill(2, 1);
     world.ends_connections(1, |world| {
         world.record(0, Standing::default());
@@ -206,7 +190,7 @@ fn a_fence_ends_connections_only_if_a_round_follows() {
             },
         );
         let device = world.cluster.open_named(0, &world.spec, worker);
-        assert_eq!(world.cluster.call(0, device, write(2)), Ok(BlockReply::Done));
+        world.cluster.perform(0, device, write(2));
         world.cluster.close(0, device);
         hand(world, AttachmentChange::give_back(worker));
     });
@@ -242,7 +226,7 @@ fn a_new_leader_acknowledges_no_write_before_it_knows_of_the_deletion() {
         let leader = world.cluster.await_leader(VOLUME, TIMEOUT);
         let node = (leader + 1) % 3;
         let device = world.open(node, 5);
-        assert_eq!(world.cluster.call(node, device, write(2)), Ok(BlockReply::Done));
+        world.cluster.perform(node, device, write(2));
         let leader = world.cluster.await_leader(VOLUME, TIMEOUT);
         world.record(leader, deleted_at(10));
         if leader != node {
@@ -265,9 +249,7 @@ fn a_standing_only_rises_and_survives_replay_checkpoints_and_a_state_transfer() 
         world.cluster.quiesce(&world.spec);
         assert_eq!(world.cluster.nodes[2].caught_up_bytes > 0, is_left_behind);
         for _ in 0..2 {
-            (0..3).for_each(|node| world.cluster.crash(node));
-            (0..3).for_each(|node| world.cluster.start(node));
-            world.cluster.await_recovery();
+            world.cluster.restart_together(0..3);
             assert_eq!(world.account(2, None).standing, Some(deleted_at(revision)));
             for node in world.cluster.quiesce(&world.spec) {
                 world.cluster.command(node, Command::Checkpoint).unwrap();
@@ -285,10 +267,7 @@ fn a_standing_only_rises_and_survives_replay_checkpoints_and_a_state_transfer() 
 fn a_replica_that_returns_alone_gives_no_account_and_its_clients_wait() {
     let mut world = World::new(6);
     let snapshot = SnapshotId(1);
-    world.on_leader(Command::CreateSnapshot {
-        group: VOLUME,
-        snapshot,
-    });
+    world.on_leader(commands::create_snapshot(VOLUME, snapshot));
     world.cluster.quiesce(&world.spec);
     assert!(world.account(2, Some(snapshot)).has_snapshot);
     world.cluster.crash(2);
@@ -297,14 +276,10 @@ fn a_replica_that_returns_alone_gives_no_account_and_its_clients_wait() {
         group: VOLUME,
         size_blocks: 512,
     });
-    world.on_leader(Command::DeleteSnapshot {
-        group: VOLUME,
-        snapshot,
-    });
+    world.on_leader(commands::delete_snapshot(VOLUME, snapshot));
     world.record(0, deleted_at(10));
     (0..2).for_each(|node| world.cluster.crash(node));
-    world.cluster.start(2);
-    world.cluster.await_recovery();
+    world.cluster.recover(2);
     assert!(matches!(
         world.inquire(2, Inquiry::Account(Some(snapshot))),
         Err(CommandError::Busy(_))
@@ -331,10 +306,7 @@ fn a_replica_that_returns_alone_gives_no_account_and_its_clients_wait() {
 fn a_revert_of_a_volume_without_a_standing_stores_none() {
     let mut world = World::new(7);
     let (target, snapshot) = (SnapshotId(1), SnapshotId(2));
-    world.on_leader(Command::CreateSnapshot {
-        group: VOLUME,
-        snapshot: target,
-    });
+    world.on_leader(commands::create_snapshot(VOLUME, target));
     world.on_leader(Command::History(VOLUME, HistoryStep::Revert { snapshot, target }));
     world.cluster.run(Duration::from_secs(2));
     assert_eq!(

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use cairn_api::block::{BlockError, BlockOp, Tag};
 use cairn_api::holder::HolderKind;
-use cairn_api::ids::GroupId;
 use cairn_catalogue::samples::{add_volume, run, sample};
 use cairn_catalogue::{Catalogue, Sharer, Sharing, SharingChange};
 use cairn_core::event::{AttachmentChange, Command, DeviceId, GroupSpec};
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, read_bytes};
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::VOLUME;
+
 const NODES: usize = 4;
 const MIGRATIONS: usize = 6;
 
@@ -210,10 +210,7 @@ impl World {
 }
 
 fn simulate(seed: u64, grants_on_arrival: bool) -> Result<(), String> {
-    let mut cluster: Cluster = Cluster::new(Setup {
-        nodes: NODES,
-        ..Setup::new(seed)
-    });
+    let mut cluster: Cluster = Cluster::new(Setup::new(seed).with_nodes(NODES));
     let (spec, mut catalogue): (GroupSpec, Catalogue) = (cluster.spec(VOLUME, 16, 3), sample(3));
     cluster.create(&spec);
     assert_eq!(add_volume(&mut catalogue, "vm", 16 << 12, &[1, 2, 3]), VOLUME);

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, Tag};
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::units::BLOCK_BYTES;
@@ -13,7 +12,9 @@ use cairn_core::event::{
     BARRIER_TIME_MAX, BarrierRequest, BarrierStep, Command, CommandError, CommandId, CommandReply, DeviceId, GroupSpec,
 };
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops, read_bytes};
+
+use crate::common::with_volume;
 
 const BLOCKS: u64 = 64;
 const VOLUMES: usize = 3;
@@ -79,10 +80,7 @@ impl World {
     fn new(seed: u64, holds: bool) -> Self {
         let mut cluster = Cluster::new(Setup::new(seed));
         let groups = (2..2 + VOLUMES as u64).map(GroupId);
-        let specs: Vec<GroupSpec> = groups.map(|group| cluster.spec(group, BLOCKS, 3)).collect();
-        for spec in &specs {
-            cluster.create(spec);
-        }
+        let specs: Vec<GroupSpec> = groups.map(|group| cluster.create_group(group, BLOCKS, 3)).collect();
         let chain = |block, order| Chain {
             block,
             order,
@@ -150,10 +148,7 @@ impl World {
             _ => {
                 let mut data = vec![0; BLOCK_BYTES as usize];
                 data[..8].copy_from_slice(&chain.number.to_le_bytes());
-                let op = BlockOp::Write {
-                    offset: chain.block * BLOCK_BYTES,
-                    data: Bytes::from(data),
-                };
+                let op = ops::write(chain.block * BLOCK_BYTES, data);
                 chain.pending = Some((life, device, self.cluster.submit(volume, device, op)));
             }
         }
@@ -291,9 +286,7 @@ impl World {
 
     fn recover(&mut self, node: usize) {
         self.cluster.heal();
-        if !self.cluster.nodes[node].is_running() {
-            self.cluster.start(node);
-        }
+        self.cluster.start_if_down(node);
         self.down = None;
         self.fault_at = self.cluster.now + self.rng.between(100 * MILLISECOND, 3 * SECOND);
     }
@@ -306,11 +299,7 @@ impl World {
             let spec = self.specs[volume].clone();
             let id = SnapshotId(first + volume as u64);
             let device = self.cluster.open_as(chain % 3, &spec, BLOCKS, Some(id));
-            let read = BlockOp::Read {
-                offset: block * BLOCK_BYTES,
-                length: 8,
-            };
-            let bytes = read_bytes(self.cluster.call(chain % 3, device, read));
+            let bytes = self.cluster.read(chain % 3, device, block * BLOCK_BYTES, 8);
             numbers.push(u64::from_le_bytes(bytes[..].try_into().unwrap()));
             self.cluster.close(chain % 3, device);
         }
@@ -393,9 +382,7 @@ struct One {
 
 impl One {
     fn new(seed: u64) -> Self {
-        let mut cluster = Cluster::new(Setup::new(seed));
-        let spec = cluster.spec(GroupId(2), BLOCKS, 3);
-        cluster.create(&spec);
+        let (mut cluster, spec) = with_volume(Setup::new(seed), BLOCKS, 3);
         let node = cluster.await_leader(spec.group, Duration::from_secs(10));
         let device = cluster.open(node, &spec);
         let mut one = Self {
@@ -410,10 +397,7 @@ impl One {
     }
 
     fn write(&mut self) -> Tag {
-        let op = BlockOp::Write {
-            offset: 0,
-            data: Bytes::from(vec![7; BLOCK_BYTES as usize]),
-        };
+        let op = ops::write(0, vec![7; BLOCK_BYTES as usize]);
         self.cluster.submit(self.node, self.device, op)
     }
 

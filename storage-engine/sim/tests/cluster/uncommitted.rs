@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::GroupId;
 use cairn_core::event::{DeviceId, GroupSpec, LostBlocks};
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops, read_bytes};
 
 /// The volume whose replica cannot get on, and the one beside it.
 const BEHIND: GroupId = GroupId(2);
@@ -15,19 +14,8 @@ const BESIDE: GroupId = GroupId(3);
 const LENGTH: u64 = 256 << 10;
 const BESIDE_BYTES: u64 = 4 << 20;
 
-fn setup(seed: u64, disk_mib: u64) -> Setup {
-    Setup {
-        disk_bytes: disk_mib << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(seed)
-    }
-}
-
 fn write_of(place: u64, byte: u8) -> BlockOp {
-    BlockOp::Write {
-        offset: place * LENGTH,
-        data: Bytes::from(vec![byte; LENGTH as usize]),
-    }
+    ops::write(place * LENGTH, vec![byte; LENGTH as usize])
 }
 
 /// Overwrites a volume round by round; gives the longest time that a write took.
@@ -52,15 +40,12 @@ fn overwrite(cluster: &mut Cluster, (node, device): (usize, DeviceId), bytes: u6
 fn a_follower_that_is_given_a_state_does_not_stop_the_volume_beside_it() {
     let behind_bytes = 24 << 20;
     for seed in 560..570 {
-        let mut setup = setup(seed, 128);
+        let mut setup = Setup::new(seed).with_small_disks(128);
         setup.limits.log_kept_max = 40;
         setup.limits.catch_up_rate = 2 << 20;
         let mut cluster = Cluster::new(setup);
-        let specs = [(BEHIND, behind_bytes), (BESIDE, BESIDE_BYTES)].map(|(group, bytes)| {
-            let spec = cluster.spec(group, bytes >> 12, 3);
-            cluster.create(&spec);
-            spec
-        });
+        let specs = [(BEHIND, behind_bytes), (BESIDE, BESIDE_BYTES)]
+            .map(|(group, bytes)| cluster.create_group(group, bytes >> 12, 3));
         let [behind, beside] = [0, 1].map(|volume: usize| (0, cluster.open(0, &specs[volume])));
         overwrite(&mut cluster, behind, behind_bytes, behind_bytes / LENGTH);
         let away = (1..3).find(|node| cluster.leader(BEHIND) != Some(*node)).unwrap();
@@ -78,7 +63,7 @@ fn a_follower_that_is_given_a_state_does_not_stop_the_volume_beside_it() {
 /// Two of three nodes are gone when the third has entries that nobody else has: nothing says when they will be back.
 fn lose_majority(cluster: &mut Cluster, spec: &GroupSpec, writes: u64) -> u64 {
     let device = cluster.open(0, spec);
-    assert_eq!(cluster.call(0, device, write_of(0, 1)), Ok(BlockReply::Done));
+    cluster.perform(0, device, write_of(0, 1));
     while cluster.leader(spec.group) != Some(0) {
         cluster.transfer_leader(spec, 0);
         cluster.run(Duration::from_millis(200));
@@ -100,15 +85,9 @@ fn lose_majority(cluster: &mut Cluster, spec: &GroupSpec, writes: u64) -> u64 {
 #[test]
 fn a_volume_without_a_majority_does_not_stop_the_volume_beside_it() {
     for seed in 570..573 {
-        let mut cluster = Cluster::new(Setup {
-            nodes: 5,
-            ..setup(seed, 64)
-        });
-        let behind = cluster.spec_on(BEHIND, BESIDE_BYTES >> 12, &[0, 1, 2]);
-        let beside = cluster.spec_on(BESIDE, BESIDE_BYTES >> 12, &[0, 3, 4]);
-        for spec in [&behind, &beside] {
-            cluster.create(spec);
-        }
+        let mut cluster = Cluster::new(Setup::new(seed).with_small_disks(64).with_nodes(5));
+        let behind = cluster.create_group_on(BEHIND, BESIDE_BYTES >> 12, &[0, 1, 2]);
+        let beside = cluster.create_group_on(BESIDE, BESIDE_BYTES >> 12, &[0, 3, 4]);
         let last = lose_majority(&mut cluster, &behind, 8);
         let user = (3, cluster.open(3, &beside));
         overwrite(&mut cluster, user, BESIDE_BYTES, 600);
@@ -117,9 +96,7 @@ fn a_volume_without_a_majority_does_not_stop_the_volume_beside_it() {
             let moment = cluster.rng.below(20 * MILLISECOND);
             cluster.submit(3, user.1, write_of(round % 16, 3));
             cluster.run(Duration::from_nanos(moment));
-            cluster.crash(0);
-            cluster.start(0);
-            cluster.await_recovery();
+            cluster.restart(0);
             let found = cluster.status(0, BEHIND).last.get();
             assert!(
                 found >= last,
@@ -132,8 +109,7 @@ fn a_volume_without_a_majority_does_not_stop_the_volume_beside_it() {
         cluster.run(Duration::from_secs(1));
         let found = cluster.status(0, BEHIND).committed.get();
         assert!(found >= last, "seed {seed}: committed to {found}, and {last} was there");
-        cluster.start(2);
-        cluster.await_recovery();
+        cluster.recover(2);
         for spec in [&behind, &beside] {
             assert_eq!(cluster.quiesce(spec).len(), 3, "seed {seed}");
         }
@@ -143,19 +119,13 @@ fn a_volume_without_a_majority_does_not_stop_the_volume_beside_it() {
 /// The only copy of an uncommitted block rots. Its entry is rewritten with a placeholder, and commits with the rest of its blocks.
 #[test]
 fn a_corrupt_uncommitted_block_costs_only_that_block() {
-    let mut cluster: Cluster = Cluster::new(Setup {
-        nodes: 5,
-        ..setup(574, 64)
-    });
-    let behind: GroupSpec = cluster.spec_on(BEHIND, BESIDE_BYTES >> 12, &[0, 1, 2]);
-    let beside: GroupSpec = cluster.spec_on(BESIDE, BESIDE_BYTES >> 12, &[0, 3, 4]);
-    [&behind, &beside].into_iter().for_each(|spec| cluster.create(spec));
+    let mut cluster: Cluster = Cluster::new(Setup::new(574).with_small_disks(64).with_nodes(5));
+    let behind = cluster.create_group_on(BEHIND, BESIDE_BYTES >> 12, &[0, 1, 2]);
+    let beside = cluster.create_group_on(BESIDE, BESIDE_BYTES >> 12, &[0, 3, 4]);
     // They fit into the reserve: the disk fills while the other members are waited for.
     lose_majority(&mut cluster, &behind, 4);
     // Its client would send the writes again.
-    cluster.crash(0);
-    cluster.start(0);
-    cluster.await_recovery();
+    cluster.restart(0);
     let is_uncommitted = |at: &u64| {
         cluster.nodes[0]
             .disk
@@ -174,8 +144,7 @@ fn a_corrupt_uncommitted_block_costs_only_that_block() {
     cluster.await_leader(BEHIND, Duration::from_secs(20));
     // Together, the other two would drop the entries.
     cluster.run(Duration::from_secs(30));
-    cluster.start(2);
-    cluster.await_recovery();
+    cluster.recover(2);
     let device: DeviceId = cluster.open(0, &behind);
     let mut fails = |block: &u64| {
         let (offset, length): (u64, u32) = (block * 4096, 4096);
@@ -201,11 +170,10 @@ fn a_corrupt_uncommitted_block_costs_only_that_block() {
 #[test]
 fn a_write_is_not_acknowledged_without_the_block_that_its_leader_has_lost() {
     for (returning, limit_s) in [(&[1, 2][..], 10), (&[1], 60)] {
-        let mut cluster = Cluster::new(setup(575, 64));
-        let spec = cluster.spec(BEHIND, BESIDE_BYTES >> 12, 3);
-        cluster.create(&spec);
+        let mut cluster = Cluster::new(Setup::new(575).with_small_disks(64));
+        let spec = cluster.create_group(BEHIND, BESIDE_BYTES >> 12, 3);
         let device = cluster.open(0, &spec);
-        assert_eq!(cluster.call(0, device, write_of(0, 1)), Ok(BlockReply::Done));
+        cluster.perform(0, device, write_of(0, 1));
         cluster.run(Duration::from_secs(2));
         assert_eq!(cluster.leader(BEHIND), Some(0));
         (1..3).for_each(|node| cluster.kill(node));

@@ -8,9 +8,9 @@ use cairn_core::event::{Command, DeviceId, GroupSpec, MemberChange, MemberKind};
 use cairn_sim::cluster::{Cluster, Setup};
 use cairn_sim::witness::leave_room;
 
+use crate::common::VOLUME;
 use crate::members::newcomer;
 
-const VOLUME: GroupId = GroupId(2);
 const WITNESS: usize = 2;
 const SPARE: usize = 3;
 const CHUNK_BYTES: u64 = 1 << 18;
@@ -26,12 +26,7 @@ fn change(cluster: &mut Cluster, change: MemberChange) {
 
 /// A volume whose second data replica is lost and has stopped voting, and the write that waits for its full witness.
 fn with_full_witness(departure: MemberChange) -> (Cluster, GroupSpec, DeviceId, Tag) {
-    let mut cluster = Cluster::new(Setup {
-        nodes: 4,
-        disk_bytes: 128 << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(1)
-    });
+    let mut cluster = Cluster::new(Setup::new(1).with_nodes(4).with_small_disks(128));
     leave_room(&mut cluster, GroupId(3), WITNESS, 1024);
     let mut spec = cluster.spec(VOLUME, 8192, 3);
     spec.members[WITNESS].kind = MemberKind::Witness;
@@ -52,9 +47,7 @@ fn with_full_witness(departure: MemberChange) -> (Cluster, GroupSpec, DeviceId, 
 }
 
 fn assert_completes(cluster: &mut Cluster, device: DeviceId, tag: Tag) {
-    cluster.run_until(Duration::from_secs(60), |cluster| {
-        cluster.nodes[0].replies.contains_key(&(device, tag))
-    });
+    cluster.await_reply(0, device, tag, Duration::from_secs(60));
     assert_eq!(cluster.take_reply(0, device, tag), Some(Ok(BlockReply::Done)));
 }
 

@@ -4,15 +4,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use cairn_api::block::{BlockOp, BlockReply};
-use cairn_api::history::Point;
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_core::event::{
     Base, CHUNK_BLOCKS, Command, CommandReply, DeviceId, GroupSpec, HistoryStep, MemberKind, RestoreStep, Supplied,
 };
-use cairn_sim::cluster::{Cluster, SECOND, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, ops, read_bytes};
 use cairn_sim::witness::leave_room;
 
-const VOLUME: GroupId = GroupId(2);
+use crate::common::VOLUME;
+
 const CLONE: GroupId = GroupId(3);
 const BALLAST: GroupId = GroupId(4);
 const WITNESS: usize = 2;
@@ -24,11 +24,7 @@ const BLOCKS: u64 = CHUNKS * CHUNK_BLOCKS;
 const ROOM_BLOCKS: u64 = 3584;
 
 fn cluster() -> Cluster {
-    let mut setup: Setup = Setup {
-        disk_bytes: 128 << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(1)
-    };
+    let mut setup: Setup = Setup::new(1).with_small_disks(128);
     setup.limits.log_kept_max = 5;
     setup.limits.flatten_rate = 4 << 20;
     Cluster::new(setup)
@@ -43,23 +39,17 @@ fn create(cluster: &mut Cluster, group: GroupId, nodes: [usize; 3], base: Option
 }
 
 fn write_op(chunk: u64, byte: u8) -> BlockOp {
-    BlockOp::Write {
-        offset: chunk * u64::from(CHUNK_BYTES),
-        data: vec![byte; CHUNK_BYTES as usize].into(),
-    }
+    ops::write(chunk * u64::from(CHUNK_BYTES), vec![byte; CHUNK_BYTES as usize])
 }
 
 const fn read_op(chunk: u64) -> BlockOp {
-    BlockOp::Read {
-        offset: chunk * CHUNK_BYTES as u64,
-        length: CHUNK_BYTES,
-    }
+    ops::read(chunk * CHUNK_BYTES as u64, CHUNK_BYTES)
 }
 
 fn write(cluster: &mut Cluster, node: usize, spec: &GroupSpec, chunks: Range<u64>, byte: u8) {
     let device: DeviceId = cluster.open(node, spec);
     for chunk in chunks {
-        assert_eq!(cluster.call(node, device, write_op(chunk, byte)), Ok(BlockReply::Done));
+        cluster.perform(node, device, write_op(chunk, byte));
     }
     cluster.close(node, device);
 }
@@ -193,13 +183,7 @@ fn the_points_of_an_outage_give_way_on_the_witness_and_older_ones_stay() {
             cluster.crash(1);
         }
         write(&mut cluster, 0, &spec, 0..8, round);
-        let step: HistoryStep = HistoryStep::TakePoint {
-            point: Point {
-                unix_s: round.into(),
-                tag: 0,
-            },
-            rollouts: Vec::new(),
-        };
+        let step: HistoryStep = commands::take_point(round.into());
         cluster.command(0, Command::History(VOLUME, step)).unwrap();
         cluster.run(Duration::from_secs(1));
     }
@@ -214,7 +198,7 @@ fn a_witness_with_a_long_tail_of_an_old_term_catches_up_while_a_replica_is_lost(
     cluster.run(Duration::from_secs(1));
     // Only the witness gets these writes onto its disk.
     cluster.crash(1);
-    assert_eq!(cluster.call(0, device, write_op(0, 1)), Ok(BlockReply::Done));
+    cluster.perform(0, device, write_op(0, 1));
     cluster.hang_disk(0, 10 * SECOND, false);
     for block in 0..60 {
         let (offset, data) = (block * 8192, vec![1; 4096].into());
@@ -236,8 +220,7 @@ fn a_witness_with_a_long_tail_of_an_old_term_catches_up_while_a_replica_is_lost(
         "{tail}: {left:?}"
     );
     cluster.crash(leader);
-    cluster.start(WITNESS);
-    cluster.await_recovery();
+    cluster.recover(WITNESS);
     check(&mut cluster, 1 - leader, &spec, 0..20, 2);
 }
 
@@ -250,12 +233,8 @@ fn a_witness_reports_the_space_that_trims_take_and_frees_it() {
     let device: DeviceId = cluster.open(0, &spec);
     cluster.crash(1);
     for offset in (0..16).map(|gib| gib << 30) {
-        let trim: BlockOp = BlockOp::WriteZeroes {
-            offset,
-            length: 1 << 30,
-            no_hole: false,
-        };
-        assert_eq!(cluster.call(0, device, trim), Ok(BlockReply::Done));
+        let trim: BlockOp = ops::write_zeroes(offset, 1 << 30, false);
+        cluster.perform(0, device, trim);
     }
     cluster.run(Duration::from_secs(1));
     assert!(cluster.status(WITNESS, VOLUME).witness_index_blocks > 500);
@@ -270,8 +249,7 @@ fn with_broken_link() -> (Cluster, GroupSpec) {
     let spec: GroupSpec = create(&mut cluster, VOLUME, [0, 1, WITNESS], None);
     write(&mut cluster, 0, &spec, 0..1, 1);
     assert_eq!(cluster.leader(VOLUME), Some(0));
-    cluster.block(0, 1);
-    cluster.block(1, 0);
+    cluster.block_between(0, 1);
     (cluster, spec)
 }
 

@@ -13,7 +13,7 @@ use cairn_format::anchor::ANCHOR_OFFSETS;
 use cairn_format::segment::{HeadKind, SegmentHeader};
 use cairn_format::superblock::Geometry;
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, MILLISECOND, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, MILLISECOND, Setup, ops};
 use cairn_sim::disk::SimDisk;
 use cairn_sim::disk::timing::DiskCaps;
 
@@ -49,8 +49,7 @@ impl Aged {
         let mut cluster: Cluster = Cluster::new(setup);
         cluster.await_recovery();
         let slots: u64 = cluster.space_of(0).capacity_blocks * 4096 / SLOT_BYTES;
-        let spec: GroupSpec = cluster.spec(GroupId::FIRST_VOLUME, slots * SLOT_BYTES / 4096, 1);
-        cluster.create(&spec);
+        let spec = cluster.create_group(GroupId::FIRST_VOLUME, slots * SLOT_BYTES / 4096, 1);
         let mut aged: Self = Self {
             device: cluster.open(0, &spec),
             cluster,
@@ -114,9 +113,7 @@ impl Aged {
     }
 
     fn restart(&mut self) {
-        self.cluster.crash(0);
-        self.cluster.start(0);
-        self.cluster.await_recovery();
+        self.cluster.restart(0);
         self.device = self.cluster.open(0, &self.spec);
     }
 
@@ -137,8 +134,9 @@ impl Aged {
 
     fn verify(&mut self) {
         for (slot, value) in (0..).zip(&self.values) {
-            let (offset, length): (u64, u32) = (slot * SLOT_BYTES, SLOT_BYTES.try_into().unwrap());
-            let found: Bytes = read_bytes(self.cluster.call(0, self.device, BlockOp::Read { offset, length }));
+            let found = self
+                .cluster
+                .read(0, self.device, slot * SLOT_BYTES, SLOT_BYTES.try_into().unwrap());
             assert!(found == vec![*value; found.len()], "slot {slot}");
         }
     }
@@ -186,22 +184,18 @@ fn a_burst_spends_the_pool_which_slows_writers_near_its_end_and_fills_again_when
 #[test]
 fn a_short_write_does_not_wait_with_a_bulk_writer_that_is_slowed() {
     let mut aged: Aged = Aged::new(256, SpaceSettings::default());
-    let spec: GroupSpec = aged.cluster.spec(GroupId::FIRST_VOLUME.next(), 256, 1);
-    aged.cluster.create(&spec);
+    let spec = aged.cluster.create_group(GroupId::FIRST_VOLUME.next(), 256, 1);
     let database: DeviceId = aged.cluster.open(0, &spec);
     let (end, mebibyte): (u64, u64) = (aged.filled + 16 * SEGMENT_BYTES / SLOT_BYTES, (1 << 20) / SLOT_BYTES);
     aged.write_in_order(aged.filled..end);
     let (mut commits, bulk_writes): (u64, u64) = (0, 24);
-    let write = |offset: u64, bytes: usize| BlockOp::Write {
-        offset,
-        data: vec![1; bytes].into(),
-    };
+    let write = |offset: u64, bytes: usize| ops::write(offset, vec![1; bytes]);
     let mut in_flight: VecDeque<Tag> = VecDeque::new();
     for number in 0..bulk_writes {
         let bulk: BlockOp = write((end + number * mebibyte / 2) * SLOT_BYTES, 512 << 10);
         in_flight.push_back(aged.cluster.submit(0, aged.device, bulk));
         while in_flight.len() > 2 {
-            assert_eq!(aged.cluster.call(0, database, write(0, 4096)), Ok(BlockReply::Done));
+            aged.cluster.perform(0, database, write(0, 4096));
             commits += 1;
             in_flight.retain(|tag| aged.cluster.take_reply(0, aged.device, *tag).is_none());
         }
@@ -234,10 +228,8 @@ fn freed_segments_are_discarded_but_for_their_headers_and_either_anchor_is_still
     for anchor in ANCHOR_OFFSETS {
         aged.overwrite(aged.filled / 4);
         let (before, length): (u64, u64) = (aged.cluster.nodes[0].disk.bytes_discarded, aged.filled * SLOT_BYTES);
-        assert_eq!(
-            aged.cluster.call(0, aged.device, BlockOp::Trim { offset: 0, length }),
-            Ok(BlockReply::Done)
-        );
+        aged.cluster
+            .perform(0, aged.device, BlockOp::Trim { offset: 0, length });
         aged.values.fill(0);
         // A restart interrupts them.
         aged.cluster.run_until(Duration::from_secs(30), |cluster| {
@@ -281,14 +273,7 @@ fn discards_that_block_the_device_for_seconds_still_leave_clients_most_of_its_ti
         if (0..geometry.segment_count).any(is_discarded) {
             blocked += 1;
         } else {
-            read_bytes(aged.cluster.call(
-                0,
-                aged.device,
-                BlockOp::Read {
-                    offset: 0,
-                    length: 4096,
-                },
-            ));
+            aged.cluster.read(0, aged.device, 0, 4096);
         }
         aged.cluster.run(Duration::from_millis(100));
     }

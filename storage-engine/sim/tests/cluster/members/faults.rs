@@ -1,6 +1,7 @@
 //! Crashes and partitions during and between the steps of a membership change.
 
 use cairn_history::rng::Rng;
+use cairn_sim::cluster::commands;
 
 use super::*;
 
@@ -54,13 +55,9 @@ fn a_replacement_is_finished_whatever_crashes_on_the_way() {
         for step in steps {
             // The step is begun; then somebody crashes, or everybody.
             if let Some(leader) = scene.cluster.leader(VOLUME) {
-                scene.cluster.start_command(
-                    leader,
-                    Command::ChangeMembers {
-                        group: VOLUME,
-                        change: step,
-                    },
-                );
+                scene
+                    .cluster
+                    .start_command(leader, commands::change_members(VOLUME, step));
             }
             scene.cluster.run(Duration::from_nanos(rng.below(4 * MILLISECOND)));
             let doomed: Vec<usize> = (0..4).filter(|_| rng.chance(45)).collect();
@@ -104,13 +101,9 @@ fn members_change_under_random_faults() {
                 .find(|node| membership.on_disk(disk_id(*node)).is_none())
                 .unwrap();
             if !scene.cluster.nodes[free].is_running() {
-                scene.cluster.start(free);
-                scene.cluster.await_recovery();
+                scene.cluster.recover(free);
             }
-            assert_eq!(
-                scene.cluster.command(free, Command::DropGroup(VOLUME)),
-                Ok(CommandReply::Done)
-            );
+            scene.cluster.execute(free, Command::DropGroup(VOLUME));
             number += 1;
             let old = membership.voters[rng.pick(membership.voters.len())].replica;
             disturb(&mut scene, &mut rng);
@@ -149,9 +142,7 @@ fn disturb(scene: &mut Scene, rng: &mut Rng) {
 fn heal(scene: &mut Scene) {
     scene.cluster.heal();
     for node in 0..6 {
-        if !scene.cluster.nodes[node].is_running() {
-            scene.cluster.start(node);
-        }
+        scene.cluster.start_if_down(node);
         scene.cluster.resume(node);
     }
     scene.cluster.await_recovery();
@@ -171,10 +162,8 @@ impl Scene {
     }
 
     fn join_patiently(&mut self, new: Member) {
-        let number = self.number_of(&new);
-        if !self.cluster.nodes[number].is_running() {
-            self.cluster.start(number);
-        }
+        let number = self.cluster.number_of(new.disk);
+        self.cluster.start_if_down(number);
         self.cluster.resume(number);
         self.cluster.await_recovery();
         self.join(new);

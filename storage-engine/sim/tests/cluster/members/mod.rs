@@ -7,12 +7,13 @@ mod swap;
 
 use std::time::Duration;
 
-use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
+use cairn_api::ids::{LogIndex, ReplicaId};
 use cairn_core::event::{Command, CommandError, CommandReply, GroupSpec, GroupStatus, Member, MemberChange};
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, disk_id, node_id};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, disk_id, node_id, ops};
 use cairn_sim::workload::Workload;
 
-pub(super) const VOLUME: GroupId = GroupId(2);
+use crate::common::{VOLUME, with_volume};
+
 const BLOCKS: u64 = 300;
 
 /// A volume of three replicas on the first nodes of a cluster, and a client on its last node, which has no replica.
@@ -37,9 +38,7 @@ impl Scene {
 
     pub fn with(setup: Setup, members: usize) -> Self {
         let (seed, nodes) = (setup.seed, setup.nodes);
-        let mut cluster = Cluster::new(setup);
-        let spec = cluster.spec(VOLUME, BLOCKS, members);
-        cluster.create(&spec);
+        let (mut cluster, spec) = with_volume(setup, BLOCKS, members);
         let mut load = Workload::new(spec.clone(), seed);
         load.open(&mut cluster, nodes - 1);
         load.run(&mut cluster, 300 * MILLISECOND);
@@ -89,21 +88,23 @@ impl Scene {
 
     /// A new replica on a node's empty disk takes the place of another one.
     pub fn replace(&mut self, old: u64, new: Member) {
-        self.join(new);
-        self.change(MemberChange::AddLearner(new));
         // What a learner lacks when its predecessor goes would be missing twice: it catches up first.
-        self.await_caught_up(new.replica);
+        self.add_learner(new);
         self.change(MemberChange::Remove(ReplicaId(old)));
         self.change(MemberChange::Promote(new.replica));
     }
 
+    /// Makes a replica, adds it as a learner, and waits until it has caught up.
+    pub fn add_learner(&mut self, new: Member) {
+        self.join(new);
+        self.change(MemberChange::AddLearner(new));
+        self.await_caught_up(new.replica);
+    }
+
     /// Makes the replica on its disk: no member yet.
     pub fn join(&mut self, new: Member) {
-        let number = self.number_of(&new);
-        assert_eq!(
-            self.cluster.make_replica(number, &self.spec, new.replica),
-            Ok(CommandReply::Done)
-        );
+        let number = self.cluster.number_of(new.disk);
+        self.cluster.add_replica(number, &self.spec, new.replica);
     }
 
     pub fn await_caught_up(&mut self, replica: ReplicaId) {
@@ -119,12 +120,6 @@ impl Scene {
             }
         }
         panic!("replica {replica} does not catch up within 60 s");
-    }
-
-    pub fn number_of(&self, member: &Member) -> usize {
-        (0..self.cluster.nodes.len())
-            .find(|number| disk_id(*number) == member.disk)
-            .unwrap()
     }
 
     /// What a running member that has applied most knows.
@@ -150,9 +145,7 @@ impl Scene {
     pub fn verify(&mut self) {
         self.load.drop_crashed(&self.cluster);
         self.load.drain(&mut self.cluster, 40 * SECOND);
-        if self.load.clients.is_empty() {
-            self.load.open(&mut self.cluster, self.client);
-        }
+        self.load.ensure_client(&mut self.cluster, self.client);
         let acknowledged = self.load.history.acknowledged;
         self.load.run(&mut self.cluster, 8 * SECOND);
         self.load.drain(&mut self.cluster, 40 * SECOND);
@@ -162,7 +155,7 @@ impl Scene {
         self.cluster.quiesce(&present);
         let membership = self.latest().membership;
         for member in membership.all() {
-            let number = self.number_of(member);
+            let number = self.cluster.number_of(member.disk);
             if self.cluster.nodes[number].is_running() {
                 let status = self.cluster.status(number, VOLUME);
                 assert_eq!(status.membership, membership, "node {number} knows other members");
@@ -221,9 +214,7 @@ fn a_disk_that_lost_data_is_replaced_and_its_old_replica_never_votes() {
         );
         let reused = scene.try_change(MemberChange::AddLearner(newcomer(3, 3)));
         assert!(matches!(&reused, Some(Err(_))), "{reused:?}");
-        scene.join(newcomer(4, 3));
-        scene.change(MemberChange::AddLearner(newcomer(4, 3)));
-        scene.await_caught_up(ReplicaId(4));
+        scene.add_learner(newcomer(4, 3));
         // A learner gives no majority: with it and one voter of three the group waits.
         let cut = scene.cluster.leader(VOLUME).unwrap();
         scene.cluster.crash(cut);
@@ -253,13 +244,7 @@ fn all_members_are_replaced_in_turn_while_a_client_works() {
         assert_eq!(scene.voters(), [4, 5, 6]);
         scene.verify();
         // They restart from logs that begin with members of whom none is left.
-        for node in 3..6 {
-            scene.cluster.crash(node);
-        }
-        for node in 3..6 {
-            scene.cluster.start(node);
-        }
-        scene.cluster.await_recovery();
+        scene.cluster.restart_together(3..6);
         scene.verify();
         assert_eq!(scene.voters(), [4, 5, 6]);
     }
@@ -275,35 +260,29 @@ fn an_idle_gateway_is_told_of_members_that_it_never_met() {
         scene.replace(old as u64 + 1, newcomer(old as u64 + 4, old + 3));
         scene.cluster.crash(old);
     }
-    let read = cairn_api::block::BlockOp::Read {
-        offset: 0,
-        length: 4096,
-    };
     let limit = Duration::from_secs(5);
-    assert!(scene.cluster.call_within(idle, device, read, limit).is_none());
+    let is_served = |scene: &mut Scene| {
+        scene
+            .cluster
+            .call_within(idle, device, ops::read(0, 4096), limit)
+            .is_some()
+    };
+    assert!(!is_served(&mut scene));
     let membership = scene.latest().membership;
     let update = Command::UpdateMembers {
         group: VOLUME,
         revision: membership.revision,
         voters: membership.voters,
     };
-    assert_eq!(scene.cluster.command(idle, update), Ok(CommandReply::Done));
-    let read = cairn_api::block::BlockOp::Read {
-        offset: 0,
-        length: 4096,
-    };
-    assert!(scene.cluster.call_within(idle, device, read, limit).is_some());
+    scene.cluster.execute(idle, update);
+    assert!(is_served(&mut scene));
     let stale = Command::UpdateMembers {
         group: VOLUME,
         revision: LogIndex(1),
         voters: scene.spec.members.clone(),
     };
-    assert_eq!(scene.cluster.command(idle, stale), Ok(CommandReply::Done));
-    let read = cairn_api::block::BlockOp::Read {
-        offset: 0,
-        length: 4096,
-    };
-    assert!(scene.cluster.call_within(idle, device, read, limit).is_some());
+    scene.cluster.execute(idle, stale);
+    assert!(is_served(&mut scene));
 }
 
 #[test]
@@ -336,16 +315,8 @@ fn a_group_grows_and_shrinks() {
 #[test]
 fn a_volume_of_one_that_moved_comes_back_from_a_restart_alone() {
     for seed in 920..924 {
-        let mut scene = Scene::with(
-            Setup {
-                nodes: 3,
-                ..Setup::new(seed)
-            },
-            1,
-        );
-        scene.join(newcomer(2, 1));
-        scene.change(MemberChange::AddLearner(newcomer(2, 1)));
-        scene.await_caught_up(ReplicaId(2));
+        let mut scene = Scene::with(Setup::new(seed).with_nodes(3), 1);
+        scene.add_learner(newcomer(2, 1));
         scene.load.drain(&mut scene.cluster, 20 * SECOND);
         let client = scene.load.clients.len() - 1;
         scene.load.close(&mut scene.cluster, client);
@@ -363,13 +334,8 @@ fn a_volume_of_one_that_moved_comes_back_from_a_restart_alone() {
             scene.cluster.run(Duration::from_millis(10));
         }
         assert!(is_settled, "the removal is not settled within 2 s");
-        assert_eq!(
-            scene.cluster.command(0, Command::DropGroup(VOLUME)),
-            Ok(CommandReply::Done)
-        );
-        scene.cluster.crash(1);
-        scene.cluster.start(1);
-        scene.cluster.await_recovery();
+        scene.cluster.execute(0, Command::DropGroup(VOLUME));
+        scene.cluster.restart(1);
         assert_eq!(scene.voters(), [2], "seed {seed}");
     }
 }
@@ -384,28 +350,17 @@ fn a_gateway_whose_own_replica_is_gone_asks_the_others() {
         let client = scene.load.clients.len() - 1;
         scene.load.close(&mut scene.cluster, client);
         scene.cluster.run(Duration::from_secs(1));
-        assert_eq!(
-            scene.cluster.command(0, Command::DropGroup(VOLUME)),
-            Ok(CommandReply::Done)
-        );
+        scene.cluster.execute(0, Command::DropGroup(VOLUME));
         // It is opened as it was created: the first member that it knows is its own node's.
         let device = scene.cluster.open(0, &scene.spec.clone());
-        let write = cairn_api::block::BlockOp::Write {
-            offset: 0,
-            data: vec![7; 4096].into(),
-        };
+        let write = ops::write(0, vec![7; 4096]);
         let mut tags = vec![scene.cluster.submit(0, device, write)];
         for block in 1..=requests {
-            let read = cairn_api::block::BlockOp::Read {
-                offset: block * 4096,
-                length: 4096,
-            };
+            let read = ops::read(block * 4096, 4096);
             tags.push(scene.cluster.submit(0, device, read));
         }
         for tag in tags {
-            let replied = scene.cluster.run_until(Duration::from_secs(10), |cluster| {
-                cluster.nodes[0].replies.contains_key(&(device, tag))
-            });
+            let replied = scene.cluster.await_reply(0, device, tag, Duration::from_secs(10));
             assert!(replied, "{requests} reads beside a write: no reply to {tag:?}");
             let reply = scene.cluster.take_reply(0, device, tag);
             assert!(matches!(reply, Some(Ok(_))), "{reply:?}");

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_api::block::BlockOp;
 use cairn_core::event::Role;
+use cairn_sim::cluster::{commands, ops};
 
 use super::*;
 
@@ -47,10 +47,7 @@ fn what_would_endanger_the_group_is_refused_with_the_reason() {
     // Others are asked for the leader.
     let follower = scene.cluster.command(
         alive,
-        Command::ChangeMembers {
-            group: VOLUME,
-            change: MemberChange::Remove(ReplicaId(dead as u64 + 1)),
-        },
+        commands::change_members(VOLUME, MemberChange::Remove(ReplicaId(dead as u64 + 1))),
     );
     assert!(
         matches!(&follower, Err(CommandError::NotLeader { leader: Some(_) })),
@@ -87,13 +84,10 @@ fn a_voter_that_has_just_died_is_not_left_as_one_of_two() {
 fn a_learners_acknowledgement_commits_nothing() {
     for seed in 922..925 {
         let mut scene = Scene::new(seed, 5);
-        scene.join(newcomer(4, 3));
-        scene.change(MemberChange::AddLearner(newcomer(4, 3)));
-        scene.await_caught_up(ReplicaId(4));
+        scene.add_learner(newcomer(4, 3));
         let leader = scene.cluster.leader(VOLUME).unwrap();
         for voter in (0..3).filter(|voter| *voter != leader) {
-            scene.cluster.block(voter, leader);
-            scene.cluster.block(leader, voter);
+            scene.cluster.block_between(voter, leader);
         }
         let acknowledged = scene.load.history.acknowledged;
         let committed = scene.cluster.status(leader, VOLUME).committed;
@@ -123,16 +117,13 @@ fn a_learners_acknowledgement_commits_nothing() {
 fn a_learners_answers_hold_no_lease() {
     for seed in 926..929 {
         let mut scene = Scene::new(seed, 5);
-        scene.join(newcomer(4, 3));
-        scene.change(MemberChange::AddLearner(newcomer(4, 3)));
-        scene.await_caught_up(ReplicaId(4));
+        scene.add_learner(newcomer(4, 3));
         let leader = scene.cluster.leader(VOLUME).unwrap();
         // A reader at the old leader's own node, which is cut off together with the learner.
         scene.load.open(&mut scene.cluster, leader);
         scene.load.clients.last_mut().unwrap().may_write = false;
         for other in (0..5).filter(|other| *other != leader && *other != 3) {
-            scene.cluster.block(other, leader);
-            scene.cluster.block(leader, other);
+            scene.cluster.block_between(other, leader);
         }
         for _ in 0..200 {
             scene.load.run(&mut scene.cluster, 20 * MILLISECOND);
@@ -159,8 +150,7 @@ fn a_removed_replica_that_comes_back_disturbs_nobody() {
             let before = scene.latest();
             scene.cluster.heal();
             if !is_cut {
-                scene.cluster.start(old);
-                scene.cluster.await_recovery();
+                scene.cluster.recover(old);
             }
             scene.load.run(&mut scene.cluster, 6 * SECOND);
             let after = scene.latest();
@@ -171,16 +161,10 @@ fn a_removed_replica_that_comes_back_disturbs_nobody() {
             );
             // What is asked of it is answered by others.
             let device = scene.cluster.open(old, &scene.spec.clone());
-            let read = BlockOp::Read {
-                offset: 0,
-                length: 4096,
-            };
+            let read = ops::read(0, 4096);
             let reply = scene.cluster.call_within(old, device, read, Duration::from_secs(5));
             assert!(matches!(reply, Some(Ok(_))), "{reply:?}");
-            assert_eq!(
-                scene.cluster.command(old, Command::DropGroup(VOLUME)),
-                Ok(CommandReply::Done)
-            );
+            scene.cluster.execute(old, Command::DropGroup(VOLUME));
             scene.verify();
         }
     }
@@ -214,15 +198,10 @@ fn a_disk_takes_a_new_replica_of_a_group_that_it_dropped() {
         matches!(&early, Err(CommandError::Refused(why)) if why.contains("drop that before")),
         "{early:?}"
     );
-    assert_eq!(
-        scene.cluster.command(old, Command::DropGroup(VOLUME)),
-        Ok(CommandReply::Done)
-    );
+    scene.cluster.execute(old, Command::DropGroup(VOLUME));
     scene.replace(4, newcomer(5, old));
     scene.verify();
-    scene.cluster.crash(old);
-    scene.cluster.start(old);
-    scene.cluster.await_recovery();
+    scene.cluster.restart(old);
     scene.verify();
     assert_eq!(scene.cluster.status(old, VOLUME).replica, ReplicaId(5));
 }

@@ -2,27 +2,22 @@
 
 use std::time::Duration;
 
-use cairn_api::block::{BlockOp, BlockReply};
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec};
-use cairn_sim::cluster::{Cluster, Setup};
+use cairn_api::block::BlockReply;
+use cairn_core::event::{Command, DeviceId};
+use cairn_sim::cluster::{Cluster, Setup, ops};
 
 use super::VOLUME;
+use crate::common::with_device;
 
 fn avoid(cluster: &mut Cluster, node: usize, avoids: bool) {
-    assert_eq!(
-        cluster.command(node, Command::AvoidLeading(avoids)),
-        Ok(CommandReply::Done)
-    );
+    cluster.execute(node, Command::AvoidLeading(avoids));
     cluster.run(Duration::from_millis(400));
 }
 
 /// Node 0 writes for eight seconds, without a stall. Gives who leads then, and in which term.
 fn write(cluster: &mut Cluster, device: DeviceId) -> (usize, u64) {
     for _ in 0..80 {
-        let op = BlockOp::Write {
-            offset: 0,
-            data: vec![1; 4096].into(),
-        };
+        let op = ops::write(0, vec![1; 4096]);
         assert_eq!(
             cluster.call_within(0, device, op, Duration::from_millis(300)),
             Some(Ok(BlockReply::Done))
@@ -34,10 +29,7 @@ fn write(cluster: &mut Cluster, device: DeviceId) -> (usize, u64) {
 
 #[test]
 fn who_avoids_leading_leads_only_where_nobody_else_would() {
-    let mut cluster: Cluster = Cluster::new(Setup::new(970));
-    let spec: GroupSpec = cluster.spec(VOLUME, 16, 3);
-    cluster.create(&spec);
-    let device: DeviceId = cluster.open(0, &spec);
+    let (mut cluster, _, device) = with_device(Setup::new(970), 16, 3);
     let (leader, term) = write(&mut cluster, device);
     assert_eq!(leader, 0);
     avoid(&mut cluster, 2, true);

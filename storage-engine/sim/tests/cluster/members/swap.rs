@@ -3,23 +3,15 @@
 use std::time::Duration;
 
 use cairn_api::ids::ReplicaId;
-use cairn_core::event::{Command, CommandError, CommandReply, GroupStatus, MemberChange};
+use cairn_core::event::{Command, CommandError, CommandReply, GroupStatus};
 use cairn_sim::cluster::{MILLISECOND, Setup};
 
 use super::{Scene, VOLUME, newcomer};
 
 /// Replica 1 on node 0 leads, and replica 4 is a learner that has caught up.
 fn with_learner(seed: u64, voters: usize) -> Scene {
-    let mut scene: Scene = Scene::with(
-        Setup {
-            nodes: 5,
-            ..Setup::new(seed)
-        },
-        voters,
-    );
-    scene.join(newcomer(4, 3));
-    scene.change(MemberChange::AddLearner(newcomer(4, 3)));
-    scene.await_caught_up(ReplicaId(4));
+    let mut scene: Scene = Scene::with(Setup::new(seed).with_nodes(5), voters);
+    scene.add_learner(newcomer(4, 3));
     assert_eq!(scene.cluster.leader(VOLUME), Some(0));
     scene
 }

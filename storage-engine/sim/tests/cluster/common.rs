@@ -1,0 +1,35 @@
+//! The fixtures that many tests begin with: a cluster with one volume, and a device or a workload on it.
+
+use cairn_api::ids::GroupId;
+use cairn_core::event::{DeviceId, GroupSpec};
+use cairn_sim::cluster::{Cluster, Setup};
+use cairn_sim::workload::Workload;
+
+pub const VOLUME: GroupId = GroupId(2);
+
+/// A cluster in which [`VOLUME`] has its replicas on the first nodes, and a leader.
+pub fn with_volume(setup: Setup, blocks: u64, replicas: usize) -> (Cluster, GroupSpec) {
+    let mut cluster = Cluster::new(setup);
+    let spec = cluster.create_group(VOLUME, blocks, replicas);
+    (cluster, spec)
+}
+
+/// As [`with_volume`], with a device open on node 0.
+pub fn with_device(setup: Setup, blocks: u64, replicas: usize) -> (Cluster, GroupSpec, DeviceId) {
+    let (mut cluster, spec) = with_volume(setup, blocks, replicas);
+    let device = cluster.open(0, &spec);
+    (cluster, spec, device)
+}
+
+/// As [`with_volume`], with a workload from the cluster's seed that has no client yet.
+pub fn with_load(setup: Setup, blocks: u64, replicas: usize) -> (Cluster, Workload) {
+    let (cluster, spec) = with_volume(setup, blocks, replicas);
+    let load = Workload::new(spec, cluster.setup.seed);
+    (cluster, load)
+}
+
+/// The leader of [`VOLUME`], and a follower that is not on node 0, where the client is.
+pub fn leader_and_follower(cluster: &Cluster) -> (usize, usize) {
+    let leader = cluster.leader(VOLUME).unwrap();
+    (leader, (1..3).find(|node| *node != leader).unwrap())
+}
