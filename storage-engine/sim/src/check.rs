@@ -39,7 +39,7 @@ pub enum Check {
     Stuck,
     /// Nothing is overwritten that the last durable checkpoint names.
     Checkpoint,
-    /// A disk is given up only if something is wrong with it.
+    /// A disk is declared failed only if something is wrong with it.
     Disk,
     /// A client is told errors only for reasons.
     Error,

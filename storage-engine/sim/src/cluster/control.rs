@@ -17,7 +17,7 @@ use cairn_format::peer::{GatewayOp, GatewayRequest, PeerMessage};
 use super::{Cluster, member};
 use crate::node::DeviceResult;
 
-/// After so many tenths of a second a replica that is behind is behind for want of room, if it has none.
+/// After so many tenths of a second a replica that is behind is behind for lack of space, if it has none.
 const FIT_AFTER: usize = 300;
 
 /// Who opens a device.
@@ -216,7 +216,7 @@ impl Cluster {
         self.open_for(number, spec, size_blocks, snapshot, Opener::Anybody)
     }
 
-    /// Opens a snapshot for reads that give way to clients.
+    /// Opens a snapshot for reads that yield to clients.
     pub fn open_in_background(
         &mut self,
         number: usize,
@@ -308,8 +308,8 @@ impl Cluster {
     }
 
     /// Waits until every running member holds the same log, all of it applied; then checks that all hold the same data. Gives
-    /// those that do: a witness is left out, and a minority that has fallen behind, and whose disks have no room for the leader's state. Such a
-    /// replica waits until there is room, or it is replaced.
+    /// those that do: a witness is left out, and a minority that has fallen behind, and whose disks lack space for the leader's state. Such a
+    /// replica waits until there is space, or it is replaced.
     pub fn quiesce(&mut self, spec: &GroupSpec) -> Vec<usize> {
         let members: Vec<usize> = spec.members.iter().map(|member| self.number_of(member.disk)).collect();
         let mut found = Vec::new();
@@ -364,14 +364,14 @@ impl Cluster {
         );
     }
 
-    /// Those of a group's running members whose disks have no room for the group's state, not even without what they hold of it: the
-    /// others give that up for it.
+    /// Those of a group's running members whose disks lack space for the group's state, not even without what they hold of it: the
+    /// others discard that for it.
     pub fn short_of_room(&mut self, running: &[usize], group: GroupId) -> Vec<usize> {
         let states: Vec<_> = running.iter().map(|node| (*node, self.status(*node, group))).collect();
         self.short_among(states)
     }
 
-    /// Those of them that lack an entry. One that has all entries needs no room, even if its disk is overdrawn.
+    /// Those of them that lack an entry. One that has all entries needs no space, even if its disk is overdrawn.
     fn behind_for_room(&mut self, running: &[usize], group: GroupId) -> Vec<usize> {
         let states: Vec<(usize, GroupStatus)> = running.iter().map(|node| (*node, self.status(*node, group))).collect();
         let is_behind = |own: &GroupStatus| states.iter().any(|(_, other)| other.applied > own.applied);

@@ -94,14 +94,14 @@ impl Cluster {
     /// A connection that cannot deliver breaks after a while.
     pub(super) fn note_stuck(&mut self, from: usize, to: usize) {
         let now = self.now;
-        let patience = self.rng.between(800 * MILLISECOND, 4 * SECOND);
+        let timeout = self.rng.between(800 * MILLISECOND, 4 * SECOND);
         let Some(link) = self.links.get_mut(&(from, to)) else {
             return;
         };
         if link.is_up && link.is_blocked && link.has_parcels() && link.stuck_since.is_none() {
             link.stuck_since = Some(now);
             let generation = link.generation;
-            self.plan(now + patience, Happening::Break { from, to, generation });
+            self.plan(now + timeout, Happening::Break { from, to, generation });
         }
     }
 

@@ -229,7 +229,7 @@ impl Ord for Planned {
 pub enum Notice {
     /// A request has a reply, which nobody has taken yet.
     Replied { node: usize, device: DeviceId, tag: Tag },
-    /// A core has given its disk up, and its process has ended.
+    /// A core has declared its disk failed, and its process has ended.
     DiskFailed { node: usize, life: u64, why: String },
     /// A core serves.
     Recovered { node: usize },
@@ -678,7 +678,7 @@ impl Cluster {
         }
     }
 
-    /// The core gives its disk up: its process ends, and what was in flight may be torn.
+    /// The core declares its disk failed: its process ends, and what was in flight may be torn.
     fn on_disk_failed(&mut self, number: usize, why: String) {
         let node = &mut self.nodes[number];
         let life = node.life;

@@ -100,7 +100,7 @@ impl World {
         );
     }
 
-    /// A disk is given up only if it was away, and not together with many others.
+    /// A disk is declared lost only if it was away, and not together with many others.
     pub(super) fn check_loss(&self, leader: usize, node: usize, seen: &Observation) {
         let catalogue = self.catalogue();
         if catalogue.is_given_up(disk_id(node)) || catalogue.nodes[&node_id(node)].drain.retires() {

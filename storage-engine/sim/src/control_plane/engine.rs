@@ -20,7 +20,7 @@ use super::events::Sequel;
 use super::{TICKS_PER_S, World};
 use crate::cluster::{disk_id, node_id};
 
-/// Without a pause between the moves of a volume, so that the balance has to end by itself.
+/// Without a pause between the moves of a volume, so that the balance has to converge.
 const SETTINGS: Settings = Settings {
     lost_after: Some(Duration::from_secs(8)),
     balance_after: Some(Duration::from_secs(4)),
@@ -450,7 +450,7 @@ impl World {
                 if self.leader() == Some(node) {
                     self.check_loss(node, lost, &seen);
                 }
-                self.machines[lost].was_given_up = true;
+                self.machines[lost].was_declared_lost = true;
             }
             self.send(node, command);
         }

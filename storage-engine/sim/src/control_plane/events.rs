@@ -42,7 +42,7 @@ pub(super) enum Sequel {
 pub(super) struct Drain {
     pub(super) retires: bool,
     pub(super) is_granted: bool,
-    /// The tick in which he returns the node, having lost patience or being done.
+    /// The tick in which he returns the node, because his wait has timed out or he is done.
     pub(super) until: u64,
 }
 
@@ -107,9 +107,9 @@ impl World {
             .collect();
         let bears = |group: Group<'_>| {
             let has = |disk: &DiskId| group.changes.has_on(&group.members, *disk);
-            // One that was given up may be removed before its successor votes: until then this would be the second loss.
+            // One that was declared lost may be removed before its successor votes: until then this would be the second loss.
             let mut leaving = group.changes.moves.iter().flat_map(|own| &own.leaving);
-            if leaving.any(|old| self.machines[self.number(old.node)].was_given_up) && has(&disk_id(node)) {
+            if leaving.any(|old| self.machines[self.number(old.node)].was_declared_lost) && has(&disk_id(node)) {
                 return false;
             }
             !has(&disk_id(node)) || group.members.len().min(group.planned().count()) >= 3 && !dead.iter().any(has)
@@ -258,7 +258,7 @@ impl World {
 
     fn leave(&mut self, node: usize) {
         self.stop(node);
-        // One that was forgotten meanwhile has registered anew, and may hold replicas again.
+        // One that was forgotten meanwhile has registered again, and may hold replicas again.
         let has_retired = self
             .catalogue()
             .nodes

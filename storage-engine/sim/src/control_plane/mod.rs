@@ -66,7 +66,7 @@ struct Machine {
     /// Its data will never be back.
     is_dead: bool,
     /// The planner has taken it for lost at some time.
-    was_given_up: bool,
+    was_declared_lost: bool,
     /// It reaches only those that are cut off, too.
     is_cut_off: bool,
     /// Until this tick it learns nothing new of the catalogue.

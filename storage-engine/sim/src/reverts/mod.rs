@@ -180,7 +180,7 @@ impl World {
         }
         self.volume.cluster.heal_and_recover();
         if !self.ends() {
-            self.make_room([target, snapshot]);
+            self.free_space([target, snapshot]);
             assert!(self.ends(), "[liveness] a revert does not end");
         }
         let can_undo: bool = self.moments.contains_key(&snapshot);
@@ -203,7 +203,7 @@ impl World {
     }
 
     /// Only a disk that snapshots have filled may hold up a revert. Deletes those that it does not need, as a user would.
-    fn make_room(&mut self, needed: [SnapshotId; 2]) {
+    fn free_space(&mut self, needed: [SnapshotId; 2]) {
         let is_full = |node: usize| {
             let space: SpaceStatus = self.volume.cluster.space_of(node);
             space.live_blocks + space.charged_blocks + FULL_WITHIN_BLOCKS > space.capacity_blocks

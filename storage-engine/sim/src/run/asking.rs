@@ -6,7 +6,7 @@ use cairn_core::event::{Command, CommandError, CommandId, CommandReply};
 
 use super::ScenarioRun;
 
-/// A command that has no answer for so long is given up, or given again.
+/// A command that has no answer for so long is abandoned, or sent again.
 pub(super) const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 
 /// A command that was given.

@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use super::ScenarioRun;
 
 /// Writes of one disk under way: the log's window, and beside it repairs, collection, one of a checkpoint, and an anchor
-/// of a checkpoint that was given up.
+/// of a checkpoint that was abandoned.
 const WRITES_MAX: usize = FRAMES_IN_FLIGHT_MAX + WRITE_BACKS_MAX + COLLECTION_WRITES_MAX + 2;
 /// Beyond the bound of a link: messages that are not counted against it (answers, requests) and the last that passed.
 const LINK_SLACK: usize = 8 << 20;

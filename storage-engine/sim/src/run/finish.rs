@@ -18,7 +18,7 @@ use super::{ScenarioRun, group_of};
 ///
 /// The parts of it, each at its worst: a restarted replica grants no vote for an election time-out (1 s); an election may
 /// fail by a split vote a few times (1.5 s each); a holder that is gone is waited for (5 s) and its successor may be
-/// refused once (1 s); requests to a member that is gone are given up after 2 s; a write to a full disk waits 3 s for its
+/// refused once (1 s); requests to a member that is gone time out after 2 s; a write to a full disk waits 3 s for its
 /// refusal.
 pub(super) const SERVES_WITHIN: Duration = Duration::from_secs(20);
 /// How long after everything has healed whatever was asked for must have ended.
@@ -316,7 +316,7 @@ impl ScenarioRun<'_> {
             self.read_snapshots(volume, node);
             self.check_clones(volume);
         }
-        self.heed();
+        self.handle_notices();
     }
 
     /// Every disk is read through: whatever it has lost of a volume is back where it belongs.
@@ -408,7 +408,7 @@ impl ScenarioRun<'_> {
         for volume in 0..self.users.len() {
             let spec = self.users[volume].load.spec.clone();
             let level = self.cluster.quiesce(&spec);
-            self.heed();
+            self.handle_notices();
             for node in level {
                 if self.lost.contains(&node) {
                     continue;

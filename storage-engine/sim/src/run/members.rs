@@ -22,7 +22,7 @@ use super::{ScenarioRun, group_of};
 const REPLACED_WITHIN: Duration = Duration::from_secs(60);
 /// Entries that a learner may be behind when its predecessor goes.
 const BEHIND_MAX: u64 = 32;
-/// The smallest disks on which a second copy of every log has room.
+/// The smallest disks on which a second copy of every log fits.
 pub(crate) const ROOMY_DISK_MIB: u64 = 256;
 
 /// What comes next.
@@ -166,7 +166,7 @@ impl ScenarioRun<'_> {
         let Some(mut change) = self.replacements[volume].take() else {
             return;
         };
-        let is_waiting = self.heed_answer(volume, &mut change);
+        let is_waiting = self.handle_answer(volume, &mut change);
         let is_over = change.step == Step::Retire && self.lost.contains(&change.old_node);
         if is_over || change.step == Step::Retire && change.asked.is_none() && self.is_dropped(volume, &change) {
             self.count(Kind::Replace);
@@ -203,7 +203,7 @@ impl ScenarioRun<'_> {
     }
 
     /// Takes the answer that has come; true while one is waited for.
-    fn heed_answer(&mut self, volume: usize, change: &mut Replacement) -> bool {
+    fn handle_answer(&mut self, volume: usize, change: &mut Replacement) -> bool {
         let Some(node) = change.asked.as_ref().map(|asked| asked.node) else {
             return false;
         };

@@ -128,7 +128,7 @@ pub(crate) struct ScenarioRun<'a> {
     /// How many faults cut each direction of each link.
     cuts: BTreeMap<(usize, usize), u32>,
     atlas: Atlas,
-    /// Nodes whose disks are gone, or were given up for what had happened to them.
+    /// Nodes whose disks are gone, or were declared failed for what had happened to them.
     lost: BTreeSet<usize>,
     /// Nodes whose disks have acknowledged what they did not write.
     liars: BTreeSet<usize>,
@@ -319,7 +319,7 @@ impl<'a> ScenarioRun<'a> {
                 self.cluster.advance_to(act_at);
                 self.act(act);
             }
-            self.heed();
+            self.handle_notices();
         }
         self.cluster.advance_to(end);
     }
@@ -337,7 +337,7 @@ impl<'a> ScenarioRun<'a> {
     }
 
     /// Acts upon what the cluster has given notice of.
-    fn heed(&mut self) {
+    fn handle_notices(&mut self) {
         if self.cluster.notices.is_empty() {
             return;
         }

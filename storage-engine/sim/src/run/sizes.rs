@@ -141,7 +141,7 @@ impl Walk {
                 self.cluster.step();
                 std::mem::take(&mut self.cluster.notices)
                     .iter()
-                    .for_each(|notice| self.heed(notice));
+                    .for_each(|notice| self.handle_notice(notice));
             } else if due_at > end {
                 return self.cluster.advance_to(end);
             } else if let Some((at, node, due)) = self.agenda.pop_first() {
@@ -158,7 +158,7 @@ impl Walk {
         }
     }
 
-    fn heed(&mut self, notice: &Notice) {
+    fn handle_notice(&mut self, notice: &Notice) {
         match (notice, &mut self.load) {
             (&Notice::Replied { node, device, tag }, Some(load)) => load.on_reply(&mut self.cluster, node, device, tag),
             (&Notice::Changed { node, .. }, _) if self.rng.chance(STRUCK_PERCENT) => {

@@ -24,7 +24,7 @@ use super::{ScenarioRun, group_of};
 
 /// Snapshots of one volume at a time.
 const KEPT_MAX: usize = 5;
-/// A read that has no answer for so long is given up.
+/// A read that has no answer for so long is abandoned.
 const READ_WITHIN: u64 = 5 * SECOND;
 /// How long after everything has healed what was asked for must be done.
 const DONE_WITHIN: Duration = Duration::from_secs(40);
@@ -88,11 +88,11 @@ impl Snapshots {
     }
 
     /// Whether another one may be made now.
-    pub(super) const fn has_room(&self) -> bool {
+    pub(super) const fn can_take_another(&self) -> bool {
         self.wanted.is_none() && self.kept.len() < KEPT_MAX
     }
 
-    /// The number of a snapshot that somebody makes together with those of other volumes. Until it is there, or given up, nothing
+    /// The number of a snapshot that somebody makes together with those of other volumes. Until it is there, or abandoned, nothing
     /// else is asked for.
     pub(super) fn begin_together(&mut self) -> SnapshotId {
         self.wanted = Some(WantedSnapshot::Together);
@@ -100,7 +100,7 @@ impl Snapshots {
         SnapshotId(self.id_last)
     }
 
-    /// It is there and shows this; or it was given up, and is deleted, whatever became of it.
+    /// It is there and shows this; or it was abandoned, and is deleted, whatever became of it.
     pub(super) fn end_together(&mut self, id: SnapshotId, cut: Option<Cut>) {
         self.wanted = match cut {
             Some(cut) => {
@@ -239,7 +239,7 @@ impl ScenarioRun<'_> {
         let kept = state.kept.iter_mut().find(|kept| kept.id == reading.id);
         match (reply, kept) {
             (Some(Err(BlockError::Io(why))), Some(_)) if load.tolerates_io_errors && !why.contains("no snapshot") => {}
-            // Its disk was given up in the turn in which the read came.
+            // Its disk failed in the turn in which the read came.
             (Some(Err(BlockError::ShuttingDown)), _) if !is_alive => {}
             (Some(reply), Some(kept)) => {
                 let values = values_of(&read_bytes(reply), reading.first);

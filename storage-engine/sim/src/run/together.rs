@@ -84,7 +84,7 @@ impl ScenarioRun<'_> {
             let leader = claimants.get(self.together.rng.pick(claimants.len().max(1)));
             if let Some(leader) = leader
                 && self.scenario.volumes[volume].snapshots
-                && self.snapshots[volume].has_room()
+                && self.snapshots[volume].can_take_another()
             {
                 chosen.push((volume, *leader));
             }
@@ -133,7 +133,7 @@ impl ScenarioRun<'_> {
     fn go_on_together(&mut self, mut attempt: Attempt) -> Option<Attempt> {
         if self.together.rng.below(400) == 0 {
             // Coordinators die: nobody ends what is held.
-            return self.give_up(attempt);
+            return self.abandon(attempt);
         }
         let mut are_well = true;
         for member in &mut attempt.members {
@@ -143,7 +143,7 @@ impl ScenarioRun<'_> {
             for member in &mut attempt.members {
                 self.ask_member(attempt.token, member, BarrierStep::End);
             }
-            return self.give_up(attempt);
+            return self.abandon(attempt);
         }
         let now = self.cluster.now;
         let is_done = attempt.members.iter().all(|member| member.asked.is_none());
@@ -187,7 +187,7 @@ impl ScenarioRun<'_> {
         history.end_cut(now, cut)
     }
 
-    fn give_up(&mut self, attempt: Attempt) -> Option<Attempt> {
+    fn abandon(&mut self, attempt: Attempt) -> Option<Attempt> {
         for member in attempt.members {
             self.snapshots[member.volume].end_together(member.snapshot, None);
         }

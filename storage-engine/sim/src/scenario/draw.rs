@@ -215,7 +215,7 @@ fn draw_faults(rng: &mut Rng, scenario: &Scenario) -> Vec<Planned> {
     faults
 }
 
-/// Volumes that grow in the middle of everything else. Drawn by itself, so that it adds to the other faults and changes none.
+/// Volumes that grow in the middle of everything else. Drawn separately, so that it adds to the other faults and changes none.
 fn add_growth(scenario: &mut Scenario) {
     let rng = &mut Rng::new(scenario.seed ^ 0x6707_0717);
     for _ in 0..*pick(rng, &[0, 0, 1, 2, 5]) {
@@ -229,7 +229,7 @@ fn add_growth(scenario: &mut Scenario) {
     scenario.faults.sort_by_key(|planned| planned.at_us);
 }
 
-/// Clones of volumes that have snapshots. Drawn by itself as well.
+/// Clones of volumes that have snapshots. Drawn separately as well.
 fn add_clones(scenario: &mut Scenario) {
     let rng = &mut Rng::new(scenario.seed ^ 0xC10E_5EED);
     scenario.flatten_kib_per_s = *pick(rng, &[0, 512, 512, 4_096]);
@@ -238,7 +238,7 @@ fn add_clones(scenario: &mut Scenario) {
     }
 }
 
-/// Nodes that lose power in the middle of a checkpoint, or of moving blocks. Drawn by itself as well.
+/// Nodes that lose power in the middle of a checkpoint, or of moving blocks. Drawn separately as well.
 fn add_checkpoints(scenario: &mut Scenario) {
     let rng = &mut Rng::new(scenario.seed ^ 0xC4EC_2019);
     for _ in 0..*pick(rng, &[0, 0, 2, 6, 12]) {

@@ -169,13 +169,7 @@ impl Scene {
     }
 }
 
-fn assert_gives_way(
-    replicas: usize,
-    backup_node: usize,
-    depth: usize,
-    request: fn(u64) -> BlockOp,
-    mib_per_s_min: u64,
-) {
+fn assert_yields(replicas: usize, backup_node: usize, depth: usize, request: fn(u64) -> BlockOp, mib_per_s_min: u64) {
     let mut scene: Scene = Scene::new(51, replicas);
     let client: User = User::new(0, scene.device, depth, request);
     let (percent, mib_per_s): (u64, u64) = scene.felt(client, |scene| scene.backup(backup_node));
@@ -186,28 +180,28 @@ fn assert_gives_way(
 }
 
 #[test]
-fn a_backup_gives_way_to_a_writer() {
-    assert_gives_way(3, 0, 1, write, 25);
+fn a_backup_yields_to_a_writer() {
+    assert_yields(3, 0, 1, write, 25);
 }
 
 #[test]
-fn a_backup_gives_way_to_a_busy_database() {
-    assert_gives_way(3, 3, 8, mixed, 30);
+fn a_backup_yields_to_a_busy_database() {
+    assert_yields(3, 3, 8, mixed, 30);
 }
 
 #[test]
 fn a_backup_runs_at_full_speed_beside_a_reader_of_the_leader() {
-    assert_gives_way(3, 0, 1, read, 180);
+    assert_yields(3, 0, 1, read, 180);
 }
 
 #[test]
-fn a_backup_of_a_single_replica_gives_way_to_a_writer() {
-    assert_gives_way(1, 0, 1, write, 12);
+fn a_backup_of_a_single_replica_yields_to_a_writer() {
+    assert_yields(1, 0, 1, write, 12);
 }
 
 #[test]
-fn a_backup_of_a_single_replica_gives_way_to_a_reader() {
-    assert_gives_way(1, 3, 1, read, 3);
+fn a_backup_of_a_single_replica_yields_to_a_reader() {
+    assert_yields(1, 3, 1, read, 3);
 }
 
 /// The control of the tests above.

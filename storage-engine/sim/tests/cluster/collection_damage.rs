@@ -229,11 +229,11 @@ impl Churn {
         churn
     }
 
-    fn step(&mut self, patience: Duration) -> bool {
+    fn step(&mut self, timeout: Duration) -> bool {
         let is_written: bool = [(0, 100), (self.cold.end, 1)].into_iter().all(|(first, blocks)| {
             let (offset, data): (u64, Bytes) = (first * BLOCK_BYTES, vec![6; blocks << 12].into());
             let write: BlockOp = BlockOp::Write { offset, data };
-            self.cluster.call_within(0, self.device, write, patience) == Some(Ok(BlockReply::Done))
+            self.cluster.call_within(0, self.device, write, timeout) == Some(Ok(BlockReply::Done))
         });
         self.cold.end += u64::from(is_written);
         is_written

@@ -335,7 +335,7 @@ fn whoever_comes_after_a_forced_detachment_is_not_fenced_with_the_one_before() {
             "through {through}"
         );
         assert!(is_fenced(&cluster.call(0, old, write(0, 3))));
-        // It connects anew, as any client does whose connection broke, and must not write beside its successor.
+        // It reconnects, as any client does whose connection broke, and must not write beside its successor.
         cluster.close(0, old);
         let again = cluster.open(0, &spec);
         assert!(is_fenced(&cluster.call(0, again, write(0, 4))));
@@ -370,7 +370,7 @@ fn a_client_that_names_itself_is_followed_by_its_next_generation_only() {
         assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(first, false)).is_ok());
         let old = connect(&mut cluster, 0, &spec, first).unwrap();
         cluster.perform(0, old, write(0, 1));
-        // It connects anew, at another node, while its old connection still stands.
+        // It reconnects, at another node, while its old connection still stands.
         assert!(hand(&mut cluster, 1, &spec, AttachmentChange::resume(second, first)).is_ok());
         let new = connect(&mut cluster, 1, &spec, second).unwrap();
         cluster.perform(1, new, write(0, 2));

@@ -264,7 +264,7 @@ fn long_writes_at_once_leave_the_reserve_alone() {
     }
 }
 
-/// A replica that was away holds what nobody needs, and its disk has no room for the new state beside it.
+/// A replica that was away holds what nobody needs, and its disk lacks space for the new state beside it.
 #[test]
 fn a_replica_catches_up_though_both_states_do_not_fit() {
     for seed in 540..544 {

@@ -164,7 +164,7 @@ fn a_gateway_that_does_not_reach_the_leader_gets_another() {
 }
 
 #[test]
-fn a_leader_that_does_not_reach_a_voter_gives_way_to_one_that_does() {
+fn a_leader_that_does_not_reach_a_voter_yields_to_one_that_does() {
     for (seed, is_deaf) in [(14, false), (15, true)] {
         let mut scene: Scene = Scene::new(seed, 3);
         let [lost, between] = scene.followers;

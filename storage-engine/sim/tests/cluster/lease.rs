@@ -156,8 +156,12 @@ fn a_leader_that_has_handed_over_answers_nothing_old() {
     for seed in 290..298 {
         let (mut cluster, mut devices, [old, one, other]) = led(seed, 10_000);
         cluster.start_command(old, Command::HandOver);
-        let gives_up = |cluster: &Cluster| cluster.nodes[old].running_core().lease(VOLUME).unwrap().until.is_none();
-        assert!(cluster.run_until(Duration::from_millis(100), gives_up), "seed {seed}");
+        let has_dropped_lease =
+            |cluster: &Cluster| cluster.nodes[old].running_core().lease(VOLUME).unwrap().until.is_none();
+        assert!(
+            cluster.run_until(Duration::from_millis(100), has_dropped_lease),
+            "seed {seed}"
+        );
         // It hears nothing any more, but its word to campaign gets out: the target need not wait for the lease to end.
         cluster.block(one, old);
         cluster.block(other, old);

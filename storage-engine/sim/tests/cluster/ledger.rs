@@ -101,7 +101,7 @@ fn return_to_a_grown_volume(disk_mib: u64, segment_mib: u64, percent: u64) {
 }
 
 #[test]
-fn the_log_is_cut_when_a_state_was_given_up() {
+fn the_log_is_cut_when_a_state_was_abandoned() {
     return_to_a_grown_volume(512, 8, 30);
 }
 

@@ -240,9 +240,9 @@ fn a_bad_sector_in_the_last_free_segments_does_not_fail_the_disk_and_is_cleared_
     let mut parts = (0..6).flat_map(|part| firsts().map(move |first| first + part % 3 * 85));
     let has_stalled: bool = parts.any(|first| {
         let (offset, data): (u64, Bytes) = (first * BLOCK_BYTES, vec![6; 85 << 12].into());
-        let patience: Duration = Duration::from_secs(2);
+        let timeout: Duration = Duration::from_secs(2);
         cluster
-            .call_within(0, device, BlockOp::Write { offset, data }, patience)
+            .call_within(0, device, BlockOp::Write { offset, data }, timeout)
             .is_none()
     });
     assert!(has_stalled);

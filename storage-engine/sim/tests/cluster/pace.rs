@@ -122,17 +122,17 @@ fn with_long_log() -> Setup {
 }
 
 #[test]
-fn a_disk_that_serves_states_gives_way_to_its_clients() {
+fn a_disk_that_serves_states_yields_to_its_clients() {
     assert_eq!(assert_hardly_felt(setup(), 0), VOLUME_MIB * MIB);
 }
 
 #[test]
-fn a_disk_that_receives_gives_way_to_its_clients_even_if_the_leader_has_the_whole_log() {
+fn a_disk_that_receives_yields_to_its_clients_even_if_the_leader_has_the_whole_log() {
     assert_eq!(assert_hardly_felt(with_long_log(), 1), VOLUME_MIB * MIB);
 }
 
 #[test]
-fn a_disk_that_sends_its_log_gives_way_to_its_clients() {
+fn a_disk_that_sends_its_log_yields_to_its_clients() {
     let mut setup: Setup = with_long_log();
     setup.limits.log_kept_max = 0;
     assert_eq!(assert_hardly_felt(setup, 0), 0);

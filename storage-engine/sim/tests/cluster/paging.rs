@@ -130,7 +130,7 @@ fn a_start_reads_no_page_and_a_lost_one_leaks_no_space() {
 
 /// Nobody can know what a lost part of a map said: the replica is out, and the others serve.
 #[test]
-fn a_replica_that_has_lost_a_part_of_its_map_is_given_up() {
+fn a_replica_that_has_lost_a_part_of_its_map_is_dropped() {
     let spoil = |disk: &mut SimDisk, offset| disk.spoil(offset);
     lose_a_part_of_the_map(spoil, "cannot be read");
     // Behind the header of the frame that the leaves are in.

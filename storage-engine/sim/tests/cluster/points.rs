@@ -40,7 +40,7 @@ fn step(cluster: &mut Cluster, step: HistoryStep) -> bool {
 }
 
 #[test]
-fn the_oldest_points_of_an_idle_volume_give_way_to_another_volume() {
+fn the_oldest_points_of_an_idle_volume_yield_to_another_volume() {
     let (mut cluster, spec, tenth) = start();
     for round in 1..=7 {
         write(&mut cluster, 0, &spec, 0..tenth, round);
@@ -58,7 +58,7 @@ fn the_oldest_points_of_an_idle_volume_give_way_to_another_volume() {
 }
 
 #[test]
-fn points_stay_when_a_replica_returns_that_has_missed_more_overwrites_than_its_disk_has_room() {
+fn points_stay_when_a_replica_returns_that_has_missed_more_overwrites_than_fit_its_disk() {
     let (mut cluster, spec, tenth) = start();
     write(&mut cluster, 0, &spec, 0..tenth, 1);
     assert!(step(&mut cluster, commands::take_point(1)));

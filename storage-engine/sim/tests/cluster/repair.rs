@@ -129,7 +129,7 @@ fn a_block_that_all_have_lost_is_an_error_and_never_data() {
     reads_as(&mut cluster, device, 8, 56, 5);
     assert!(cluster.call(0, device, read(7, 1)).is_err());
     assert_eq!(damage(&mut cluster, 0), counts(1, 0, 1), "counted once");
-    // What is written anew is whole again.
+    // What is overwritten is intact again.
     cluster.perform(0, device, write(7, 1, 6));
     reads_as(&mut cluster, device, 7, 1, 6);
 }

@@ -42,7 +42,7 @@ fn cluster_with(scrub: ScrubSettings) -> Cluster {
     cluster
 }
 
-/// None begins by itself.
+/// No pass begins automatically.
 fn quiet() -> Cluster {
     cluster_with(ScrubSettings {
         bytes_per_s: 0,
@@ -154,7 +154,7 @@ fn a_pass_waits_for_a_peer_that_is_away() {
 }
 
 #[test]
-fn passes_begin_by_themselves_and_can_be_stopped() {
+fn passes_begin_automatically_and_can_be_stopped() {
     let every = Duration::from_secs(20);
     let mut cluster = cluster_with(ScrubSettings {
         bytes_per_s: 1 << 20,

@@ -20,7 +20,7 @@ const BLOCKS: u64 = 64;
 const VOLUMES: usize = 3;
 /// How often everybody looks what has happened.
 const STEP: Duration = Duration::from_micros(100);
-/// A command that has no answer for so long is given up, as an engine would.
+/// A command that has no answer for so long is abandoned, as an engine would.
 const ANSWERS_WITHIN: u64 = SECOND;
 
 /// Numbers that a client writes to one volume after the other, each when it was told that the one before is done.

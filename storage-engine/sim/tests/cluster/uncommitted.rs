@@ -81,7 +81,7 @@ fn lose_majority(cluster: &mut Cluster, spec: &GroupSpec, writes: u64) -> u64 {
     state.last.get()
 }
 
-/// The node that is left loses power at any moment, also while the entries are written anew: it never has less than it had.
+/// The node that is left loses power at any moment, also while the entries are rewritten: it never has less than it had.
 #[test]
 fn a_volume_without_a_majority_does_not_stop_the_volume_beside_it() {
     for seed in 570..573 {

@@ -174,7 +174,7 @@ fn readers_of_a_restore_leave_half_of_the_witness_to_writers() {
 }
 
 #[test]
-fn the_points_of_an_outage_give_way_on_the_witness_and_older_ones_stay() {
+fn the_points_of_an_outage_yield_on_the_witness_and_older_ones_stay() {
     let mut cluster: Cluster = cluster();
     leave_room(&mut cluster, BALLAST, WITNESS, ROOM_BLOCKS);
     let spec: GroupSpec = create(&mut cluster, VOLUME, [0, 1, 2], None);

@@ -312,7 +312,7 @@ impl ScenarioRun<'_> {
         if let Some(family) = &mut state.family {
             for clone in &mut family.clones {
                 let level = self.cluster.quiesce(&clone.spec);
-                self.heed();
+                self.handle_notices();
                 for node in level.into_iter().filter(|_| family.is_whole) {
                     let status = self.cluster.status(node, clone.spec.group);
                     assert_eq!(status.base, None, "[equal] the base of a clone at node {node}");

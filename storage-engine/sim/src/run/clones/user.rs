@@ -19,7 +19,7 @@ use super::super::snapshots::Kept;
 use super::Clone;
 use super::model::Model;
 
-/// A request that has no answer for so long is given up.
+/// A request that has no answer for so long is abandoned.
 const REPLIES_WITHIN: u64 = 8 * SECOND;
 /// Snapshots of one clone.
 const SNAPSHOTS_MAX: u64 = 4;
@@ -210,7 +210,7 @@ impl ScenarioRun<'_> {
         clone.user.request = None;
     }
 
-    /// The user gives up; what becomes of its request is not known.
+    /// The user closes its device; what becomes of its request is not known.
     pub(super) fn close_user(&mut self, user: &mut User, model: &mut Model) {
         if let Some((device, life, _)) = user.device.take() {
             let node = &self.cluster.nodes[user.node];

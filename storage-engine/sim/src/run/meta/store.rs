@@ -28,7 +28,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// The process begins anew, with what the store had or with nothing. Gives where it stands.
+    /// The process restarts, with what the store had or with nothing. Gives where it stands.
     pub(super) fn restart(&mut self, is_kept: bool) -> LogIndex {
         let (applied, digest): (LogIndex, u32) = if is_kept {
             (self.applied, self.digest)

@@ -107,7 +107,7 @@ fn members_change_under_random_faults() {
             number += 1;
             let old = membership.voters[rng.pick(membership.voters.len())].replica;
             disturb(&mut scene, &mut rng);
-            scene.join_patiently(newcomer(number, free));
+            scene.heal_and_join(newcomer(number, free));
             scene.change_healing(MemberChange::AddLearner(newcomer(number, free)), &mut rng);
             disturb(&mut scene, &mut rng);
             if round % 2 == 0 {
@@ -161,7 +161,7 @@ impl Scene {
         self.change(change);
     }
 
-    fn join_patiently(&mut self, new: Member) {
+    fn heal_and_join(&mut self, new: Member) {
         let number = self.cluster.number_of(new.disk);
         self.cluster.start_if_down(number);
         self.cluster.resume(number);

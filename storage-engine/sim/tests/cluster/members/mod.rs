@@ -311,7 +311,7 @@ fn a_group_grows_and_shrinks() {
     }
 }
 
-/// Once the old replica is dropped nobody else can tell the new one that the removal is committed: it must know by itself.
+/// Once the old replica is dropped nobody else can tell the new one that the removal is committed: it must know from its own disk.
 #[test]
 fn a_volume_of_one_that_moved_comes_back_from_a_restart_alone() {
     for seed in 920..924 {
