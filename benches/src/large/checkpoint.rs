@@ -54,7 +54,7 @@ pub(super) fn age(disk: &mut impl Disk, layout: &Layout) {
     assert_eq!(group.size_blocks, layout.blocks, "the layout is of this volume");
     assert!(table.leaves.is_empty(), "no volume was written to");
     (group.applied.index, group.hard_state.commit) = (APPLIED, APPLIED);
-    group.begins_behind = group.applied;
+    group.begins_after = group.applied;
     for (first, count) in &mut table.free {
         *count = (*count).min(layout.data.start - *first);
     }

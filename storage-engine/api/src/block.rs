@@ -261,7 +261,7 @@ pub trait FrontendSession: Send {
     fn received_end(&mut self);
     /// Whether the peer announced its disconnection, and so may still wait for replies although it has closed its side.
     /// A peer that closed without announcing it is gone.
-    fn has_taken_leave(&self) -> bool;
+    fn has_announced_disconnect(&self) -> bool;
     /// Moves requests for the device into `requests`.
     fn take_requests(&mut self, requests: &mut Vec<(Tag, BlockOp)>);
     /// Reports that the device was expanded, so that requests up to its new end are valid. A smaller size than the

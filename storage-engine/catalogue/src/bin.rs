@@ -14,7 +14,7 @@
 //! whose only replica has nowhere to go holds up the removal of its disk.
 //!
 //! # Disk by disk
-//! A disk that needs space first *sheds* its replicas of deleted volumes that have another ([`give_way`]). That loses no data. The
+//! A disk that needs space first *sheds* its replicas of deleted volumes that have another ([`choose_evictions`]). That loses no data. The
 //! catalogue decides which replica is the last, so disks that act at once never shed them all. The volume keeps its replica count, and
 //! regrows only when it is undeleted: before that, it would take the space again. Then the disk purges what it cannot shed, which are
 //! last replicas, and snapshots, since all replicas of a volume have the same.
@@ -194,7 +194,11 @@ pub fn spare_replica(catalogue: &Catalogue, group: GroupId, disk: DiskId) -> Opt
 
 /// The unreachable members that a volume in the bin has to shed too. No replica is removed if the rest would have no
 /// quorum, so the volume would otherwise be purged, although a reachable node has all of its data.
-pub fn holding_up(catalogue: &Catalogue, group: GroupId, is_alive: impl Fn(ReplicaId) -> bool) -> Vec<ReplicaId> {
+pub fn unreachable_to_shed(
+    catalogue: &Catalogue,
+    group: GroupId,
+    is_alive: impl Fn(ReplicaId) -> bool,
+) -> Vec<ReplicaId> {
     let Some(volume) = catalogue.volumes.get(&group) else {
         return Vec::new();
     };
@@ -213,7 +217,7 @@ pub fn holding_up(catalogue: &Catalogue, group: GroupId, is_alive: impl Fn(Repli
 
 /// Chooses evictions that free `wanted` blocks on a disk. `held` lists the bin's entries oldest first, each with its
 /// blocks on that disk. A volume that exists only for the bin has one entry, with all of its blocks.
-pub fn give_way(
+pub fn choose_evictions(
     catalogue: &Catalogue,
     disk: DiskId,
     held: impl IntoIterator<Item = ((Binned, Item), u64)>,

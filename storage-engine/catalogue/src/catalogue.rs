@@ -142,7 +142,7 @@ impl Catalogue {
     }
 
     /// Whether the disk is lost, removed, replaced or being replaced. No new replica is placed on such a disk.
-    pub fn is_given_up(&self, disk: DiskId) -> bool {
+    pub fn is_lost_or_replaced(&self, disk: DiskId) -> bool {
         self.replacements.contains_key(&disk)
     }
 
@@ -310,7 +310,7 @@ impl Catalogue {
     /// The pools with a disk that takes replicas.
     pub fn pools(&self) -> BTreeSet<&str> {
         let disks = self.nodes.values().flat_map(|node| &node.disks);
-        let taking = disks.filter(|disk| disk.takes_replicas() && !self.is_given_up(disk.id));
+        let taking = disks.filter(|disk| disk.takes_replicas() && !self.is_lost_or_replaced(disk.id));
         taking.map(|disk| disk.pool.as_str()).collect()
     }
 
@@ -429,7 +429,7 @@ impl Catalogue {
 
     /// Whether new replicas may go to the disk.
     pub(crate) fn is_usable(&self, disk: &DiskRecord) -> bool {
-        disk.takes_replicas() && !self.is_given_up(disk.id) && !self.is_leaving(disk.id)
+        disk.takes_replicas() && !self.is_lost_or_replaced(disk.id) && !self.is_leaving(disk.id)
     }
 
     /// Whether the node is permanently gone, as far as is known: at least one of its disks is declared lost, and every

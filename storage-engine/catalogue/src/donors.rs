@@ -98,7 +98,7 @@ pub fn fenced(view: &Catalogue) -> BTreeMap<DiskId, BTreeSet<&str>> {
     let mut found: BTreeMap<DiskId, BTreeSet<&str>> = BTreeMap::new();
     for (group, member) in view
         .removed()
-        .filter(|(_, own)| !own.is_witness() && !view.is_given_up(own.disk))
+        .filter(|(_, own)| !own.is_witness() && !view.is_lost_or_replaced(own.disk))
     {
         if let Some(volume) = view
             .volumes

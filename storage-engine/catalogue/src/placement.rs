@@ -76,7 +76,7 @@ pub struct PlacementRequest<'a> {
     /// Disks that already have a replica of the volume.
     pub beside: &'a [DiskId],
     /// Disks that can take a witness, but no data.
-    pub without_room: &'a [DiskId],
+    pub lacking_space: &'a [DiskId],
     /// Whether no zone may have so many replicas that the volume would lose its quorum with that zone.
     pub is_strict: bool,
     /// The zones that the replicas must be in; any zone if empty.
@@ -93,7 +93,7 @@ impl<'a> PlacementRequest<'a> {
             near: &[],
             size_bytes: 0,
             beside: &[],
-            without_room: &[],
+            lacking_space: &[],
             zones: &[],
             is_strict: false,
         }
@@ -211,7 +211,7 @@ fn allowed<'l, 'a>(
     let away: usize = taken.iter().filter(|own| own.node.drain.is_permitted).count();
     let mut candidates: Vec<&Candidate<'a>> = layout.candidates(taken);
     candidates.retain(|own| request.allows(own.node.zone()) && layout::is_in_pool(kind, &own.disk.pool, request.pool));
-    candidates.retain(|own| kind == MemberKind::Witness || !request.without_room.contains(&own.disk.id));
+    candidates.retain(|own| kind == MemberKind::Witness || !request.lacking_space.contains(&own.disk.id));
     candidates.retain(|own| !request.is_strict || layout.is_spread(own, taken, all));
     candidates.retain(|own| !own.node.drain.is_permitted || (away + 1) * 2 < all);
     candidates
@@ -231,7 +231,7 @@ fn details(layout: &Layout<'_>, seen: &Observation, request: &PlacementRequest<'
         let node = disks.first()?.node;
         let with_space = disks
             .iter()
-            .filter(|own| own.disk.pool != request.pool || !request.without_room.contains(&own.disk.id));
+            .filter(|own| own.disk.pool != request.pool || !request.lacking_space.contains(&own.disk.id));
         let state: String = match (&report.disks, with_space.map(|own| own.free_bytes).sum()) {
             _ if !request.allows(node.zone()) => {
                 format!("in zone '{}', not in {}", node.zone(), request.zones.join(" or "))

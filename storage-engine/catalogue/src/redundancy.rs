@@ -33,7 +33,7 @@ pub fn has_one_copy(catalogue: &Catalogue, volume: &VolumeRecord, presence: impl
     let is_copy = |member: &Member| match presence(member.replica) {
         _ if member.is_witness() => false,
         Presence::Present => true,
-        Presence::Absent => !catalogue.is_given_up(member.disk),
+        Presence::Absent => !catalogue.is_lost_or_replaced(member.disk),
         Presence::Destroyed => false,
     };
     let moves = volume.member_changes.moves.iter();

@@ -537,5 +537,5 @@ fn found_volume(remains: &Remains) -> VolumeRecord {
 pub fn retains_fenced(view: &Catalogue, volume: &VolumeRecord, retention_s: u64) -> bool {
     let mut former = volume.member_changes.removed.iter();
     retention_s > 0
-        && former.any(|own| !own.is_witness() && !view.is_given_up(own.disk) && was_fenced(volume, own.replica))
+        && former.any(|own| !own.is_witness() && !view.is_lost_or_replaced(own.disk) && was_fenced(volume, own.replica))
 }

@@ -87,7 +87,7 @@ pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option
     }
     // Rebuilds go first: with a witness, another move may wait for one, and its step would be refused repeatedly.
     let is_rebuild = |own: &&ReplicaMove| {
-        let is_lost = |member: &Member| group.members.contains(member) && view.is_given_up(member.disk);
+        let is_lost = |member: &Member| group.members.contains(member) && view.is_lost_or_replaced(member.disk);
         group.members.iter().any(Member::is_witness) && own.leaving.iter().any(is_lost)
     };
     let moves = group.changes.moves.iter();
@@ -117,7 +117,7 @@ fn lost_third(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Opti
     if !members.has_voting_witness() || members.data_voters().count() < 3 {
         return None;
     }
-    let is_lost = |own: &&Member| status.silent.contains(&own.replica) && view.is_given_up(own.disk);
+    let is_lost = |own: &&Member| status.silent.contains(&own.replica) && view.is_lost_or_replaced(own.disk);
     let mut staying = members
         .data_voters()
         .filter(|own| !group.changes.is_leaving(own.replica));
@@ -197,7 +197,7 @@ fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, repli
     if replica_move.step < MoveStep::Switch && !mutated!(SwitchUnannounced) {
         return Some(Step::Report(joining, MoveStep::Switch));
     }
-    let is_lost = |member: &&Member| status.silent.contains(&member.replica) && view.is_given_up(member.disk);
+    let is_lost = |member: &&Member| status.silent.contains(&member.replica) && view.is_lost_or_replaced(member.disk);
     if let Some(lost) = replica_move
         .leaving
         .iter()

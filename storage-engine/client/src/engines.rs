@@ -486,7 +486,7 @@ const EXPIRED: &str = "certificateexpired";
 fn certificate_refusal(address: &str, connector: &Connector, error: &(dyn Error + 'static)) -> Option<Status> {
     let cause = root_cause(error);
     let reason = if let Some((_, alert)) = cause.split_once("fatal alert: ") {
-        let dates = connector.own_dates().filter(|_| alert == EXPIRED);
+        let dates = connector.describe_validity().filter(|_| alert == EXPIRED);
         let reason = dates.unwrap_or_else(|| alert.to_owned());
         format!("the engine at {address} does not accept this certificate ({reason})")
     } else {

@@ -152,7 +152,7 @@ impl Replica {
 
     pub(crate) fn of_table(table: &TableGroup, catching_up: Option<&CatchingUp>) -> Self {
         let last = if table.group == GroupId::META {
-            table.begins_behind
+            table.begins_after
         } else {
             table.applied
         };

@@ -125,7 +125,7 @@ pub struct TableGroup {
     /// The replica's Raft term, vote and commit index.
     pub hard_state: TableHardState,
     /// The entry after which the replica's Raft log begins.
-    pub begins_behind: EntryId,
+    pub begins_after: EntryId,
     /// The volume's current size in blocks.
     pub size_blocks: u64,
     /// For a clone that is not flattened yet, the snapshot or backup that supplies the blocks it lacks.
@@ -525,8 +525,8 @@ impl TableGroup {
             self.hard_state.term.0,
             self.hard_state.vote.0,
             self.hard_state.commit.0,
-            self.begins_behind.index.0,
-            self.begins_behind.term.0,
+            self.begins_after.index.0,
+            self.begins_after.term.0,
             self.size_blocks,
             self.filled_blocks,
             self.snapshot_last.0,
@@ -586,7 +586,7 @@ impl TableGroup {
                 vote: ReplicaId(reader.u64("vote")?),
                 commit: LogIndex(reader.u64("commit")?),
             },
-            begins_behind: EntryId {
+            begins_after: EntryId {
                 index: LogIndex(reader.u64("beginning of the log")?),
                 term: Term(reader.u64("term of the beginning")?),
             },

@@ -49,7 +49,7 @@ pub use machine::Machine;
 pub use mailbox::Callback;
 pub use opening::{Opening, Successor};
 pub use read_only::ReadOnlyDisk;
-pub use socket::{has_peer_left, notice_the_dead};
+pub use socket::{enable_keepalive, has_peer_left};
 pub use tls::LinkTls;
 pub use uring::probe;
 pub use watchdog::Pulse;

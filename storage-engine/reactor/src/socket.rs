@@ -28,14 +28,14 @@ pub(crate) fn prepare_adopted(descriptor: &OwnedFd) -> nix::Result<()> {
     let flags = OFlag::from_bits_retain(fcntl(descriptor, FcntlArg::F_GETFL)?);
     fcntl(descriptor, FcntlArg::F_SETFL(flags - OFlag::O_NONBLOCK))?;
     // Sockets other than TCP have no such options, and need none.
-    let _ = notice_the_dead(descriptor);
+    let _ = enable_keepalive(descriptor);
     Ok(())
 }
 
 /// Enables TCP keepalive, a user timeout and `TCP_NODELAY`. Without keepalive, an idle connection to a host that lost
 /// power would stay open for ever. The user timeout overrides the probe count, so a dead client is dropped after a
 /// minute, idle or not.
-pub fn notice_the_dead(descriptor: &impl AsFd) -> nix::Result<()> {
+pub fn enable_keepalive(descriptor: &impl AsFd) -> nix::Result<()> {
     setsockopt(descriptor, sockopt::TcpNoDelay, &true)?;
     setsockopt(descriptor, sockopt::TcpUserTimeout, &CLIENT_TIMEOUT_MS)?;
     setsockopt(descriptor, sockopt::KeepAlive, &true)?;

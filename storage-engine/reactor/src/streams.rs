@@ -352,11 +352,11 @@ impl Stream {
     /// Whether the connection can be closed. After an unclean disconnect, no unstarted request is executed: the client
     /// may restart elsewhere, and its old writes must not overwrite its new ones.
     fn is_over(&self) -> bool {
-        let is_gone = self.ended && (self.in_flight.is_empty() || !self.session.has_taken_leave());
+        let is_gone = self.ended && (self.in_flight.is_empty() || !self.session.has_announced_disconnect());
         // The session would wait for ever for replies to the requests that were set aside.
         let is_abandoned = !self.left_behind.is_empty()
             && self.in_flight.is_empty()
-            && (self.session.has_taken_leave() || self.session.want() == Want::Nothing);
+            && (self.session.has_announced_disconnect() || self.session.want() == Want::Nothing);
         let owes_nothing = self.session.is_finished() || is_gone || is_abandoned;
         self.broken || (owes_nothing && self.output_bytes == 0)
     }
@@ -564,7 +564,7 @@ impl Stream {
         }
         if self.has_left {
             self.left_behind.append(requests);
-            if self.is_recent && self.session.has_taken_leave() {
+            if self.is_recent && self.session.has_announced_disconnect() {
                 requests.append(&mut self.left_behind);
             }
         }

@@ -161,7 +161,7 @@ impl Credentials {
         let renewed = current.get(|| {
             let renewed = Current::load(&self.paths)?;
             let now = OffsetDateTime::now_utc();
-            if before.validity().holds_now() && !renewed.validity().holds_now() {
+            if before.validity().is_valid_now() && !renewed.validity().is_valid_now() {
                 return Err(CredentialsError::Untimely {
                     file: self.paths.certificate.clone(),
                     begins: time_of(renewed.begins_unix_s),
@@ -305,7 +305,7 @@ fn own(chain: &[CertificateDer<'_>]) -> Result<(Identity, i64, i64), IdentityErr
         begins_unix_s,
         ends_unix_s,
     }
-    .warn_of_end(&identity);
+    .warn_if_expiring(&identity);
     Ok((identity, begins_unix_s, ends_unix_s))
 }
 

@@ -49,7 +49,7 @@ impl Connector {
 
     /// Describes the client certificate's validity period and the local time, for when an engine rejects it as expired;
     /// `None` without a certificate.
-    pub fn own_dates(&self) -> Option<String> {
+    pub fn describe_validity(&self) -> Option<String> {
         let credentials = self.credentials.as_ref()?;
         let current: Arc<Current> = credentials.current();
         Some(dates::own(current.begins_unix_s, current.ends_unix_s))

@@ -37,12 +37,12 @@ impl Validity {
     }
 
     /// Whether the certificate is valid now, by this machine's clock.
-    pub fn holds_now(self) -> bool {
+    pub fn is_valid_now(self) -> bool {
         (self.begins_unix_s..self.ends_unix_s).contains(&now_unix_s())
     }
 
     /// Logs a warning if the certificate expires soon.
-    pub fn warn_of_end(self, identity: &impl Display) {
+    pub fn warn_if_expiring(self, identity: &impl Display) {
         let days: i64 = (self.ends_unix_s - now_unix_s()) / DAY_S;
         if days < WARNING_DAYS {
             tracing::warn!(%identity, days, "the certificate expires soon: renew it");

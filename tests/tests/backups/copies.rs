@@ -154,7 +154,7 @@ fn a_former_primary_with_a_lease_is_a_healthy_standby_and_can_fail_back() -> Res
 
 #[test]
 fn nobody_uses_a_standby_until_it_is_released() -> Result<()> {
-    with_sites(&alone(), |[east, mut west], server| {
+    with_sites(&alone(), |[east, west], server| {
         let complete: u64 = east.load(300)?.stop();
         east.round()?;
         let foreign: Vec<u8> = noisy(west.cluster, "wal", MIB)?;

@@ -193,7 +193,7 @@ pub(crate) fn shed(catalogue: &Catalogue, group: GroupId, replica: ReplicaId) ->
     let (mut going, staying): (Vec<Member>, Vec<Member>) = members
         .iter()
         .filter(|member| !changes.is_leaving(member.replica))
-        .partition(|member| member.replica == replica || catalogue.is_given_up(member.disk));
+        .partition(|member| member.replica == replica || catalogue.is_lost_or_replaced(member.disk));
     let copies: usize = staying.iter().filter(|member| !member.is_witness()).count();
     let is_settled: bool = changes.moves.is_empty() && changes.set_aside.is_empty() && !changes.is_salvaging();
     let is_known: bool = is_newcomer || going.iter().any(|own| own.replica == replica);

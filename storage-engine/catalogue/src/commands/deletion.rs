@@ -111,7 +111,7 @@ fn drop_for_good(catalogue: &Catalogue, group: GroupId) -> Decision {
     let moves = volume.member_changes.abandon(&members);
     for replica in &mut volume.replicas {
         // A lost or replaced disk is not waited for.
-        replica.dropped |= catalogue.is_given_up(replica.disk);
+        replica.dropped |= catalogue.is_lost_or_replaced(replica.disk);
     }
     let mut changes = vec![kept_or_forgotten(catalogue, volume, None)];
     for replica_move in &moves {
@@ -123,7 +123,7 @@ fn drop_for_good(catalogue: &Catalogue, group: GroupId) -> Decision {
 /// The change that stores the volume's record, or that removes it once the volume is being deleted and no disk in
 /// service has a replica. `excluded` is a disk that the same command takes out of service.
 pub(crate) fn kept_or_forgotten(catalogue: &Catalogue, volume: VolumeRecord, excluded: Option<DiskId>) -> Change {
-    let is_waited_for = |disk: DiskId| Some(disk) != excluded && !catalogue.is_given_up(disk);
+    let is_waited_for = |disk: DiskId| Some(disk) != excluded && !catalogue.is_lost_or_replaced(disk);
     let is_gone = volume.replicas.iter().all(|replica| replica.dropped)
         && !volume
             .member_changes

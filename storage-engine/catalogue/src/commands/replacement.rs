@@ -60,7 +60,7 @@ pub(crate) fn replace(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Decisi
         new_node: new_node.id,
         groups: left,
         left,
-        was_lost: catalogue.is_given_up(old),
+        was_lost: catalogue.is_lost_or_replaced(old),
     };
     let mut changes = plan.changes;
     changes.push(Change::Cluster(plan.cluster));
@@ -224,7 +224,7 @@ impl ReplacementPlan<'_> {
 
     /// The nodes that could take a replica beside those that stay, for a message.
     fn other_nodes(&self, staying: &[Member]) -> String {
-        let is_usable = |disk: DiskId| disk != self.old && !self.catalogue.is_given_up(disk);
+        let is_usable = |disk: DiskId| disk != self.old && !self.catalogue.is_lost_or_replaced(disk);
         let nodes = self.catalogue.nodes.values();
         let others: Vec<&str> = nodes
             .filter(|node| staying.iter().all(|member| member.node != node.id))

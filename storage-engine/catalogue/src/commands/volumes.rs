@@ -76,7 +76,7 @@ pub(crate) fn planned_replicas(
                 "disk {disk} of node {node} is not in the catalogue"
             )));
         }
-        if catalogue.is_given_up(*disk) {
+        if catalogue.is_lost_or_replaced(*disk) {
             return Err(Refusal::Precondition(format!(
                 "disk {disk} is being replaced and takes no new replicas: ask again, and another one is chosen"
             )));

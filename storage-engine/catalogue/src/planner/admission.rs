@@ -50,7 +50,7 @@ pub fn clone(
         .layout
         .get(&disks)
         .into_iter()
-        .filter(|own| !catalogue.is_given_up(own.disk.id))
+        .filter(|own| !catalogue.is_lost_or_replaced(own.disk.id))
     {
         refuse_failing(seen, own)?;
         let owed: u64 = targets.owed.all(own.disk.id);
@@ -85,7 +85,7 @@ pub fn reverts(catalogue: &Catalogue, seen: &Observation, writes: &[(&VolumeReco
 }
 
 /// Checks that the disk of each of the volume's replicas has `bytes` of free space.
-pub fn room_on_own_disks(
+pub fn space_on_own_disks(
     catalogue: &Catalogue,
     seen: &Observation,
     volume: &VolumeRecord,
@@ -125,7 +125,7 @@ fn check_space_for_writes(
 }
 
 /// The disks that lack the free space for `bytes` of data, and so can take only the witness of a restore.
-pub fn without_room_for(catalogue: &Catalogue, seen: &Observation, bytes: u64) -> Vec<DiskId> {
+pub fn lacking_space_for(catalogue: &Catalogue, seen: &Observation, bytes: u64) -> Vec<DiskId> {
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
     let is_full = |own: &&Candidate<'_>| targets.spare_bytes(own, targets.owed.all(own.disk.id)) < bytes;
     Vec::from_iter(targets.layout.disks.values().filter(is_full).map(|own| own.disk.id))

@@ -175,7 +175,7 @@ fn command(
 pub(super) fn vacate(targets: &Targets<'_>, group: &Group<'_>, member: &Member) -> Option<Command> {
     let (catalogue, seen) = (targets.catalogue, targets.seen);
     let count: u32 = group.volume?.policy.replicas?;
-    let is_usable: bool = seen.serves(member.disk) && !catalogue.is_given_up(member.disk);
+    let is_usable: bool = seen.serves(member.disk) && !catalogue.is_lost_or_replaced(member.disk);
     let mut others = group.members.iter().filter(|other| *other != member);
     let are_others_well: bool = others.all(|other| seen.trouble(group, other).is_none());
     let (coming, going): Step = (Vec::new(), vec![member.replica]);

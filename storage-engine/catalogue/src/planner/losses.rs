@@ -59,7 +59,9 @@ impl Planner {
             // A retiring node whose disks were all removed has none to declare lost, but gets the same timeout.
             let is_bare: bool =
                 is_silent && node.drain.retires() && node.disks.iter().all(|disk| catalogue.is_taken_out(disk.id));
-            for disk in disks.filter(|disk| !seen.serves(disk.id) && (is_bare || !catalogue.is_given_up(disk.id))) {
+            for disk in
+                disks.filter(|disk| !seen.serves(disk.id) && (is_bare || !catalogue.is_lost_or_replaced(disk.id)))
+            {
                 let is_heard = verdict.is_some_and(|verdict| verdict.silent.is_zero());
                 let since: Duration = before.get(&disk.id).copied().filter(|_| !is_heard).unwrap_or(now);
                 self.missing.insert(disk.id, since);
@@ -191,7 +193,7 @@ fn outage(catalogue: &Catalogue, silent: &BTreeSet<NodeId>) -> Option<String> {
     let stores = |node: &&NodeRecord| {
         node.disks
             .iter()
-            .any(|disk| disk.takes_replicas() && !catalogue.is_given_up(disk.id))
+            .any(|disk| disk.takes_replicas() && !catalogue.is_lost_or_replaced(disk.id))
     };
     let expected = catalogue
         .nodes

@@ -39,7 +39,7 @@ enum CountProblem {
 /// Whether the catalogue alone shows that a replica is moving, or may have to move.
 pub(super) fn is_any(catalogue: &Catalogue) -> bool {
     let is_staying = |disk: DiskId| {
-        !catalogue.is_given_up(disk)
+        !catalogue.is_lost_or_replaced(disk)
             && !catalogue.is_leaving(disk)
             && catalogue.node_of(disk).is_some_and(|node| !node.drain.is_requested())
     };

@@ -148,7 +148,7 @@ impl<'a> Targets<'a> {
     pub(super) fn beside(&self, group: &Group<'_>, member: &Member) -> Vec<&Candidate<'a>> {
         let others = group
             .planned()
-            .filter(|other| *other != member && !self.catalogue.is_given_up(other.disk));
+            .filter(|other| *other != member && !self.catalogue.is_lost_or_replaced(other.disk));
         others.filter_map(|other| self.layout.disks.get(&other.disk)).collect()
     }
 

@@ -90,7 +90,7 @@ fn every_group_on_the_disk_gets_a_new_replica_and_the_last_one_removes_the_disk(
     // The meta group's member on the disk is 3, the volume's 6; the numbers that come were never used.
     assert_eq!(planned, [(GroupId::META, 3, 8), (one, 6, 9)]);
     assert!(catalogue.volumes[&two].member_changes.moves.is_empty());
-    assert!(catalogue.is_given_up(disk(3)) && !catalogue.is_removed(disk(3)));
+    assert!(catalogue.is_lost_or_replaced(disk(3)) && !catalogue.is_removed(disk(3)));
     settle_all(&mut catalogue);
     assert!(catalogue.is_removed(disk(3)));
     let volume = &catalogue.volumes[&one];

@@ -34,7 +34,7 @@ use cairn_format::peer::GatewayResult;
 use cairn_format::standing::Opened;
 
 use crate::disk::Origin;
-use crate::disk::pager::Unseen;
+use crate::disk::pager::LookupError;
 use crate::map::{DiskBlock, MapRun, Maps, View};
 
 /// The maximum depth of a chain of clones. Each level costs a read one more map lookup.
@@ -123,7 +123,7 @@ pub(crate) fn walk<'a>(
     (home, view): (GroupId, View<'a>),
     range: Range<u64>,
     take: Take<'_, 'a>,
-) -> Result<bool, Unseen<GatewayResult>> {
+) -> Result<bool, LookupError<GatewayResult>> {
     walk_at(maps, (home, view), range, 0, take)
 }
 
@@ -147,7 +147,7 @@ fn walk_at<'a>(
     range: Range<u64>,
     depth: usize,
     take: Take<'_, 'a>,
-) -> Result<bool, Unseen<GatewayResult>> {
+) -> Result<bool, LookupError<GatewayResult>> {
     let looked = view.map().look(|_| {
         let end = range.end.min(view.size_blocks());
         if range.start < end {
@@ -171,7 +171,7 @@ fn walk_at<'a>(
         }
         Ok(take_hole(range.start.max(end)..range.end, take))
     });
-    looked.map_err(|missing| Unseen::Evicted(home, missing))?
+    looked.map_err(|missing| LookupError::Evicted(home, missing))?
 }
 
 /// Resolves a range in which the map has no slots: from the base where that is visible, and as zeros elsewhere.
@@ -181,7 +181,7 @@ fn walk_hole<'a>(
     hole: Range<u64>,
     depth: usize,
     take: Take<'_, 'a>,
-) -> Result<bool, Unseen<GatewayResult>> {
+) -> Result<bool, LookupError<GatewayResult>> {
     let shows = view.map().base_range();
     let through = shows.start.clamp(hole.start, hole.end)..shows.end.clamp(hole.start, hole.end);
     let Some(base) = view.map().base().filter(|_| !through.is_empty()) else {
@@ -199,9 +199,9 @@ fn walk_hole<'a>(
     }
     if depth == BASES_MAX {
         let reason = format!("more than {BASES_MAX} volumes are clones of each other");
-        return Err(Unseen::Refused(GatewayResult::Failed(BlockError::Io(reason))));
+        return Err(LookupError::Refused(GatewayResult::Failed(BlockError::Io(reason))));
     }
-    let below: View<'a> = view_of(maps, base).ok_or(Unseen::Refused(GatewayResult::Retry))?;
+    let below: View<'a> = view_of(maps, base).ok_or(LookupError::Refused(GatewayResult::Retry))?;
     Ok(take_hole(hole.start..through.start, take)
         && walk_at(maps, (base.group, below), through.clone(), depth + 1, take)?
         && take_hole(through.end..hole.end, take))

@@ -30,7 +30,7 @@
 //!
 //! # Unreadable pages
 //! A failed read of a page is retried, because disks have transient errors. If the page stays unreadable or corrupt, part of the map is
-//! lost, and its replica stops (`machine::lost`). Recovery decides the same way (`recovery::checkpoint`).
+//! lost, and its replica stops (`machine::lost_replica`). Recovery decides the same way (`recovery::checkpoint`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -75,7 +75,7 @@ const CHANGED_LEAVES_MAX: usize = 24_576;
 
 /// Why a map lookup has no result.
 #[derive(Debug)]
-pub(crate) enum Unseen<E> {
+pub(crate) enum LookupError<E> {
     /// These leaves of the group's map are evicted. The lookup can be retried once they are loaded.
     Evicted(GroupId, Missing),
     /// The lookup is refused, with this reply for the requester.

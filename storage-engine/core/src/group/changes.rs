@@ -12,7 +12,7 @@ use cairn_api::units::Lba;
 
 use super::moving::StoredBlocks;
 use crate::disk::base::{self, ShownContent};
-use crate::disk::pager::Unseen;
+use crate::disk::pager::LookupError;
 use crate::event::{ChangesPart, ChangesRequest, CommandError, CommandReply};
 use crate::map::{Change, ChangeKind, ChangedRows, Maps, View};
 
@@ -28,9 +28,9 @@ impl StoredBlocks<'_> {
         &self,
         groups: &dyn Maps,
         request: ChangesRequest,
-        may_see_base: impl FnOnce() -> Result<(), Unseen<CommandError>>,
-    ) -> Result<CommandReply, Unseen<CommandError>> {
-        let refuse = |reason: String| Unseen::Refused(CommandError::Refused(reason));
+        may_see_base: impl FnOnce() -> Result<(), LookupError<CommandError>>,
+    ) -> Result<CommandReply, LookupError<CommandError>> {
+        let refuse = |reason: String| LookupError::Refused(CommandError::Refused(reason));
         let find = |snapshot: SnapshotId| {
             let view = self.map.snapshot(snapshot);
             view.ok_or_else(|| refuse(format!("this replica has no snapshot {snapshot}")))
@@ -57,7 +57,7 @@ impl StoredBlocks<'_> {
             let looked = self
                 .map
                 .look(|_| to.changes_from(from, request.lba, LEAVES_MAX, ROWS_MAX));
-            looked.map_err(|missing| Unseen::Evicted(self.spec.group, missing))?
+            looked.map_err(|missing| LookupError::Evicted(self.spec.group, missing))?
         };
         Ok(CommandReply::Changes(ChangesPart {
             rows,
@@ -71,15 +71,15 @@ impl StoredBlocks<'_> {
         &self,
         ChangesRequest { to, lba, .. }: ChangesRequest,
         applied: u64,
-    ) -> Result<CommandReply, Unseen<CommandError>> {
-        let unknown = || Unseen::Refused(CommandError::Refused(format!("this replica has no snapshot {to}")));
+    ) -> Result<CommandReply, LookupError<CommandError>> {
+        let unknown = || LookupError::Refused(CommandError::Refused(format!("this replica has no snapshot {to}")));
         let (target, size_blocks): (View<'_>, u64) =
             (self.map.snapshot(to).ok_or_else(unknown)?, self.map.size_blocks());
         let (begun, lba): (LogIndex, Lba) = (LogIndex(applied), lba.min(Lba(size_blocks)));
         let ChangedRows { rows, next } = self
             .map
             .look(|map| map.now().changes_back(target, begun, lba, LEAVES_MAX, ROWS_MAX))
-            .map_err(|missing| Unseen::Evicted(self.spec.group, missing))?;
+            .map_err(|missing| LookupError::Evicted(self.spec.group, missing))?;
         Ok(CommandReply::Changes(ChangesPart {
             rows,
             size_blocks,
@@ -88,7 +88,7 @@ impl StoredBlocks<'_> {
     }
 
     /// One page of the allocated blocks of a clone's snapshot, including those in its base.
-    fn allocated(&self, groups: &dyn Maps, to: View<'_>, lba: Lba) -> Result<ChangedRows, Unseen<CommandError>> {
+    fn allocated(&self, groups: &dyn Maps, to: View<'_>, lba: Lba) -> Result<ChangedRows, LookupError<CommandError>> {
         let range = base::step_of(groups, to, lba.0..to.size_blocks());
         let (mut rows, mut next): (Vec<Change>, Option<Lba>) =
             (Vec::new(), (range.end < to.size_blocks()).then_some(Lba(range.end)));
@@ -112,8 +112,8 @@ impl StoredBlocks<'_> {
         });
         match end {
             Ok(_) => Ok(ChangedRows { rows, next }),
-            Err(Unseen::Evicted(group, missing)) => Err(Unseen::Evicted(group, missing)),
-            Err(Unseen::Refused(_)) => Err(Unseen::Refused(CommandError::Busy(
+            Err(LookupError::Evicted(group, missing)) => Err(LookupError::Evicted(group, missing)),
+            Err(LookupError::Refused(_)) => Err(LookupError::Refused(CommandError::Busy(
                 "this replica of the clone's source is behind",
             ))),
         }

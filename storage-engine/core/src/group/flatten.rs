@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use super::Group;
 use crate::disk::base::{self, Shown, ShownContent};
-use crate::disk::pager::Unseen;
+use crate::disk::pager::LookupError;
 use crate::disk::{DiskContext, Room};
 use crate::event::Report;
 use crate::time::Timestamp;
@@ -129,7 +129,7 @@ impl Group {
     }
 
     /// Plans the next range to copy from the base. Fails if a base is not on this disk, or map leaves are evicted.
-    pub(crate) fn plan_fill(&self, groups: &BTreeMap<GroupId, Self>) -> Result<FillPlan, Unseen<GatewayResult>> {
+    pub(crate) fn plan_fill(&self, groups: &BTreeMap<GroupId, Self>) -> Result<FillPlan, LookupError<GatewayResult>> {
         let range = base::step_of(groups, self.map.oldest_time(), self.map.base_range());
         let own = self.spec.group;
         let mut plan = FillPlan {

@@ -66,7 +66,7 @@ use crate::membership::Membership;
 use crate::mutation::mutated;
 
 pub(crate) use apply::{ApplyOutcome, apply_header, evicted_for};
-pub(crate) use catch_up::REPLY_ROOM_BLOCKS;
+pub(crate) use catch_up::REPLY_SPACE_BLOCKS;
 pub(crate) use compare::ChangeRequest;
 pub(crate) use moving::{Moving, Named};
 pub(crate) use request::{PROBE, STATUS_BLOCKS_MAX};

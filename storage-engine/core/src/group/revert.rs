@@ -18,7 +18,7 @@ use cairn_format::peer::{BlockPiece, GatewayResult};
 
 use super::{Group, flatten};
 use crate::disk::base::{self, Shown, ShownContent};
-use crate::disk::pager::Unseen;
+use crate::disk::pager::LookupError;
 use crate::map::{BlockMap, ChangedRows, Missing, View};
 use crate::time::Timestamp;
 
@@ -199,8 +199,8 @@ fn shown_by(group: GroupId, target: View<'_>, range: Range<u64>) -> Result<Vec<S
     });
     match walked {
         Ok(_) => Ok(found),
-        Err(Unseen::Evicted(_, missing)) => Err(missing),
-        Err(Unseen::Refused(_)) => unreachable!("a volume with a base is not reverted"),
+        Err(LookupError::Evicted(_, missing)) => Err(missing),
+        Err(LookupError::Refused(_)) => unreachable!("a volume with a base is not reverted"),
     }
 }
 

@@ -31,7 +31,7 @@ use cairn_format::peer::GatewayResult;
 use super::Group;
 use super::points::{self, Pressure};
 use super::revert::Reverting;
-use crate::disk::pager::Unseen;
+use crate::disk::pager::LookupError;
 use crate::disk::{DiskContext, Origin};
 use crate::event::{
     BarrierRequest, BarrierStep, ChangesRequest, CommandError, CommandId, CommandReply, HistoryStatus, HistoryStep,
@@ -142,7 +142,7 @@ impl Group {
         context: &DiskContext,
         groups: &dyn Maps,
         request: ChangesRequest,
-    ) -> Result<CommandReply, Unseen<CommandError>> {
+    ) -> Result<CommandReply, LookupError<CommandError>> {
         self.redirect_if(self.serves_nobody())?;
         self.stored_blocks().changes(groups, request, || {
             let is_leased: bool = self.lease_end(context).is_some_and(|end| context.now < end);
@@ -151,17 +151,17 @@ impl Group {
     }
 
     /// Serves [`crate::event::Command::ChangesBack`].
-    pub(crate) fn changes_back(&self, request: ChangesRequest) -> Result<CommandReply, Unseen<CommandError>> {
+    pub(crate) fn changes_back(&self, request: ChangesRequest) -> Result<CommandReply, LookupError<CommandError>> {
         self.redirect_if(self.serves_nobody())?;
         self.stored_blocks().changes_back(request, self.applied.index())
     }
 
-    fn redirect_if(&self, is_refused: bool) -> Result<(), Unseen<CommandError>> {
+    fn redirect_if(&self, is_refused: bool) -> Result<(), LookupError<CommandError>> {
         if !is_refused {
             return Ok(());
         }
         let leader: Option<Member> = self.leader_member().filter(|_| !self.is_leader()).copied();
-        Err(Unseen::Refused(CommandError::NotLeader { leader }))
+        Err(LookupError::Refused(CommandError::NotLeader { leader }))
     }
 
     /// Serves a step of a group snapshot: quiesces writes, takes the snapshot, or resumes them

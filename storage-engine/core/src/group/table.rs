@@ -55,7 +55,7 @@ impl Group {
                 // Committed entries beyond the applied index may not be durable here yet.
                 commit: LogIndex(self.applied.index()),
             },
-            begins_behind: EntryId {
+            begins_after: EntryId {
                 index: LogIndex(begins),
                 term: Term(term),
             },
@@ -262,7 +262,7 @@ impl Recovered {
         let begins = if table.created_blocks == 0 {
             BASE_ENTRY
         } else {
-            table.begins_behind
+            table.begins_after
         };
         let mut log = GroupLog::beginning_behind(begins, hard_state);
         if let Some(cut) = &table.cut {
@@ -313,7 +313,7 @@ impl Recovered {
             applied: table.applied.index.get(),
             applied_term: table.applied.term.get(),
             checkpointed: table.applied.index.get(),
-            begins: Some(table.begins_behind),
+            begins: Some(table.begins_after),
             created_sequence: table.created_sequence,
             floor: catching_up.and_then(|own| own.floor),
         }

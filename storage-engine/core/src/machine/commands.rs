@@ -10,7 +10,7 @@ use cairn_format::peer::CatchUpOffer;
 use super::Running;
 use crate::config::ComparisonMode;
 use crate::disk::base::Query;
-use crate::disk::pager::Unseen;
+use crate::disk::pager::LookupError;
 use crate::disk::postponed::Postponed;
 use crate::disk::{DiskContext, Origin, ReadPurpose};
 use crate::event::{
@@ -132,7 +132,7 @@ impl Running {
             }
             Command::ReadBarrier(group) => {
                 self.for_group(id, group, |own, context| {
-                    own.query(context, Origin::Command(id), Query::Barrier)
+                    own.query(context, Origin::Command(id), Query::Barrier);
                 });
             }
             Command::StartApply { group, applied } => self.start_apply(id, group, applied),
@@ -141,7 +141,7 @@ impl Running {
                 behind,
                 complete,
             } => self.for_group(id, group, |own, context| {
-                own.cut_commands(context, id, behind, complete)
+                own.cut_commands(context, id, behind, complete);
             }),
             Command::Detach { spec, force } => self.hand(id, spec, AttachmentChange::detach(force)),
             Command::Attach { spec, change } => self.hand(id, spec, change),
@@ -210,7 +210,7 @@ impl Running {
     }
 
     fn changes(&mut self, id: CommandId, ask: ChangesRequest, command: Command) {
-        let unknown = Unseen::Refused(CommandError::UnknownGroup(ask.group));
+        let unknown = LookupError::Refused(CommandError::UnknownGroup(ask.group));
         let group = self.groups.get(&ask.group).ok_or(unknown);
         let result = group.and_then(|group| match command {
             Command::ChangesBack(_) => group.changes_back(ask),
@@ -220,11 +220,11 @@ impl Running {
     }
 
     fn digest(&mut self, id: CommandId, number: GroupId) {
-        let unknown = Unseen::Refused(CommandError::UnknownGroup(number));
+        let unknown = LookupError::Refused(CommandError::UnknownGroup(number));
         let group = self.groups.get(&number).ok_or(unknown);
         let digest = group.and_then(|group| {
             let digest = group.map().look(BlockMap::digest);
-            digest.map_err(|missing| Unseen::Evicted(number, missing))
+            digest.map_err(|missing| LookupError::Evicted(number, missing))
         });
         self.end_or_postpone(id, Command::Digest(number), digest.map(CommandReply::Digest));
     }
@@ -234,12 +234,12 @@ impl Running {
         &mut self,
         id: CommandId,
         command: Command,
-        result: Result<CommandReply, Unseen<CommandError>>,
+        result: Result<CommandReply, LookupError<CommandError>>,
     ) {
         let result = match result {
             Ok(reply) => Ok(reply),
-            Err(Unseen::Refused(error)) => Err(error),
-            Err(Unseen::Evicted(group, missing)) => {
+            Err(LookupError::Refused(error)) => Err(error),
+            Err(LookupError::Evicted(group, missing)) => {
                 return self.context.postpone(Postponed::Command(id, command), group, missing);
             }
         };

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cairn_api::ids::GroupId;
 
 use super::Running;
-use crate::disk::pager::Unseen;
+use crate::disk::pager::LookupError;
 use crate::disk::repair::loss::Loss;
 use crate::disk::repair::{Consumer, Ended, RepairOutcome};
 use crate::event::{Command, CommandError, CommandId, CommandReply, DiskFault, RepairStep};
@@ -60,7 +60,7 @@ impl Running {
         let Some(group) = self.groups.get_mut(&number) else {
             return self.context.end_command(id, Err(CommandError::UnknownGroup(number)));
         };
-        let reply: Result<CommandReply, Unseen<CommandError>> = match &step {
+        let reply: Result<CommandReply, LookupError<CommandError>> = match &step {
             RepairStep::Fence => {
                 group.wake(&mut self.context);
                 group.fence();
@@ -82,7 +82,7 @@ impl Running {
                 .stored_blocks()
                 .supply_lost(&mut self.context, pieces)
                 .map(CommandReply::Count)
-                .map_err(|missing| Unseen::Evicted(number, missing)),
+                .map_err(|missing| LookupError::Evicted(number, missing)),
         };
         self.end_or_postpone(id, Command::Repair(number, step), reply);
     }

@@ -362,8 +362,8 @@ impl Checkpoints {
             if let Some(present) = replicas.groups.get_mut(&group.group)
                 && present.created_sequence == group.created_sequence
             {
-                present.count_kept(context, group.begins_behind.index.get());
-                present.cut_log(group.begins_behind.index.get());
+                present.count_kept(context, group.begins_after.index.get());
+                present.cut_log(group.begins_after.index.get());
                 if let Some(transfer) = under.table.catching_up(group.group).and_then(|own| own.transfer) {
                     present.transfers().stored(context, &transfer);
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_api::ids::GroupId;
 
 use crate::disk::DiskContext;
-use crate::disk::pager::Unseen;
+use crate::disk::pager::LookupError;
 use crate::group::Group;
 use crate::time::Timestamp;
 
@@ -64,8 +64,8 @@ impl Flattener {
             };
             let plan = match group.plan_fill(groups) {
                 Ok(plan) => Some(plan),
-                Err(Unseen::Refused(_)) => None,
-                Err(Unseen::Evicted(of, missing)) => {
+                Err(LookupError::Refused(_)) => None,
+                Err(LookupError::Evicted(of, missing)) => {
                     if let Some(source) = groups.get(&of) {
                         context.load(of, source.map(), missing);
                     }

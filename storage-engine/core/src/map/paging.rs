@@ -308,7 +308,7 @@ impl BlockMap {
     }
 
     /// Whether the current lookup has met so many evicted leaves that it should stop.
-    pub(crate) fn is_look_over(&self) -> bool {
+    pub(crate) fn has_enough_misses(&self) -> bool {
         self.absent.is_enough()
     }
 

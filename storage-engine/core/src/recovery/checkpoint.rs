@@ -17,7 +17,7 @@
 //! - If the table or its directory fails a checksum, or does not belong where it was read, the disk is refused as having lost acknowledged data.
 //!   If it is only unreadable, the disk is refused too, but recovery may be retried.
 //! - A page that is corrupt or unreadable is read once more, alone, and if that fails too, its
-//!   replica is lost (`machine::lost`). With only one valid anchor the disk is refused instead: the
+//!   replica is lost (`machine::lost_replica`). With only one valid anchor the disk is refused instead: the
 //!   bad page may mean that the checkpoint is an old one, whose space was reused.
 
 use std::collections::{BTreeMap, VecDeque};

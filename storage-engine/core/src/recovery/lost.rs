@@ -1,4 +1,4 @@
-//! The replicas of which recovery finds a page lost (`machine::lost`). Their records are not replayed, but they say whether such a replica
+//! The replicas of which recovery finds a page lost (`machine::lost_replica`). Their records are not replayed, but they say whether such a replica
 //! was dropped since.
 
 use std::collections::{BTreeMap, BTreeSet};

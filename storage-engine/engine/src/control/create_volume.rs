@@ -15,7 +15,7 @@ use cairn_catalogue::limits::{check_limits, check_volume};
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::PlacementRequest;
-use cairn_catalogue::planner::admission::without_room_for;
+use cairn_catalogue::planner::admission::lacking_space_for;
 use cairn_catalogue::{
     Catalogue, Command, Outcome, PlannedEncryption, Refusal, ReplicaRecord, Source, VolumePhase, VolumePolicy,
 };
@@ -199,7 +199,7 @@ async fn plan(
     let data_bytes: u64 = if turn.is_some() { request.restore_bytes } else { 0 };
     let placement = PlacementRequest {
         near: &near,
-        without_room: &turn.map_or_else(Vec::new, |turn| without_room_for(&catalogue, &turn.seen, data_bytes)),
+        lacking_space: &turn.map_or_else(Vec::new, |turn| lacking_space_for(&catalogue, &turn.seen, data_bytes)),
         zones: spec.zones.as_deref().unwrap_or_default(),
         is_strict: spec.spread == Some(true),
         // A thin volume fits anywhere, but a node that is only preferred is skipped unless it has space for the whole

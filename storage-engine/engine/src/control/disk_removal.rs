@@ -22,7 +22,7 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
     let disk: DiskId = convert::parse_id("disk_id", &request.disk_id)?;
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let regions: Vec<DiskId> = convert::regions_of(&catalogue, disk);
-    if !catalogue.is_given_up(disk) && catalogue.disk(disk).is_none_or(|known| !known.takes_replicas()) {
+    if !catalogue.is_lost_or_replaced(disk) && catalogue.disk(disk).is_none_or(|known| !known.takes_replicas()) {
         return Err(Status::not_found(format!(
             "the cluster has no disk {disk}: `cairn disk list` shows those it has"
         )));

@@ -59,7 +59,7 @@ fn check(
 ) -> Result<(), LimitExceeded> {
     let (mut capacity, mut provisioned): (u64, u64) = (0, 0);
     for (disk, own) in capacities {
-        if catalogue.disk(*disk).is_some_and(|known| known.pool == pool) && !catalogue.is_given_up(*disk) {
+        if catalogue.disk(*disk).is_some_and(|known| known.pool == pool) && !catalogue.is_lost_or_replaced(*disk) {
             let promised: i128 = catalogue
                 .volumes
                 .totals()

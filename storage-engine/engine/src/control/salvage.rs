@@ -326,7 +326,7 @@ pub(super) async fn cluster(
     }
     let disks = engine.disks.serving().into_iter().map(|(disk, _)| disk);
     let disk = disks.filter(|disk| best.disk(*disk).is_some() && !engine.disks.is_unresponsive(*disk));
-    let disk = disk.min_by_key(|disk| best.is_given_up(*disk));
+    let disk = disk.min_by_key(|disk| best.is_lost_or_replaced(*disk));
     let own = disk.map(|disk| Member::data(ReplicaId(0), engine.node(), disk));
     let declared: &[u64] = &request.get_ref().unencrypted_volume_ids;
     let unencrypted: BTreeSet<GroupId> = declared.iter().copied().map(GroupId).collect();

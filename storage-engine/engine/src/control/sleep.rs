@@ -10,7 +10,7 @@ use cairn_api::holder::Holder;
 use cairn_api::ids::{DiskId, Epoch, GroupId, NodeId};
 use cairn_api::state::Operation;
 use cairn_catalogue::placement::PlacementRequest;
-use cairn_catalogue::planner::admission::{room_on_own_disks, without_room_for};
+use cairn_catalogue::planner::admission::{lacking_space_for, space_on_own_disks};
 use cairn_catalogue::{
     Catalogue, Sleep, SnapshotPhase, SnapshotRecord, TenancyCommand, VolumeRecord, salvage, tiering,
 };
@@ -312,7 +312,7 @@ async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) 
         ));
     }
     let placement: PlacementRequest<'_> = PlacementRequest {
-        without_room: &without_room_for(&turn.catalogue, &turn.seen, policy.restore_bytes),
+        lacking_space: &lacking_space_for(&turn.catalogue, &turn.seen, policy.restore_bytes),
         zones: &policy.terms.zones,
         is_strict: policy.is_strict,
         ..PlacementRequest::of_volume(
@@ -363,7 +363,7 @@ async fn wake_here(engine: &Arc<Engine>, request: api::GetVolumeRequest) -> Resu
             return create_volume::until_it_serves(engine, group).await;
         }
         if volume.policy.tier.is_asleep {
-            room_on_own_disks(&turn.catalogue, &turn.seen, volume, volume.policy.restore_bytes).map_err(|why| {
+            space_on_own_disks(&turn.catalogue, &turn.seen, volume, volume.policy.restore_bytes).map_err(|why| {
                 Status::failed_precondition(format!(
                     "volume '{}' cannot wake up, since {why}, or move it with `cairn volume move`",
                     volume.name

@@ -324,7 +324,7 @@ pub fn replacement(catalogue: &Catalogue, replacement: &Replacement) -> api::Rep
         done: replacement.is_done()
             && regions_of(catalogue, replacement.old)
                 .iter()
-                .all(|region| catalogue.is_given_up(*region)),
+                .all(|region| catalogue.is_lost_or_replaced(*region)),
         groups: replacement.groups,
         groups_done: replacement.groups.saturating_sub(left),
         items: Vec::new(),
@@ -516,8 +516,9 @@ pub(crate) fn snapshot(
 
 /// The regions of a disk that the catalogue knows of, or the id itself if it knows none.
 pub(crate) fn regions_of(catalogue: &Catalogue, disk: DiskId) -> Vec<DiskId> {
-    let is_known =
-        |region: &DiskId| *region == disk || catalogue.is_given_up(*region) || catalogue.node_of(*region).is_some();
+    let is_known = |region: &DiskId| {
+        *region == disk || catalogue.is_lost_or_replaced(*region) || catalogue.node_of(*region).is_some()
+    };
     (0..REGIONS_MAX)
         .map(|number| disk.region(number))
         .filter(is_known)

@@ -26,7 +26,7 @@ pub(crate) async fn note_if_last(engine: &Engine, disk: DiskId, fate: Fate) -> R
     let is_last = |node: &&NodeRecord| {
         node.disks
             .iter()
-            .all(|own| (own.id == disk) != view.is_given_up(own.id))
+            .all(|own| (own.id == disk) != view.is_lost_or_replaced(own.id))
     };
     match view.node_of(disk).filter(is_last) {
         Some(node) => note(engine, node.id, fate).await,

@@ -32,7 +32,7 @@ pub(crate) async fn ask_everyone(engine: &Arc<Engine>, catalogue: &Catalogue) ->
 /// change, such as the removal of the node, so the engine is asked instead.
 fn confirms_catalogue(catalogue: &Catalogue, node: &NodeRecord, info: &api::NodeInfo) -> bool {
     (info.rules, &info.zone, &info.rack) == (node.rules, &node.configured.zone, &node.configured.rack)
-        && healthy_disks(info).all(|(disk, _)| !catalogue.is_given_up(disk))
+        && healthy_disks(info).all(|(disk, _)| !catalogue.is_lost_or_replaced(disk))
 }
 
 /// What the ready engines of a large cluster have reported in the last seconds, where it confirms the catalogue.

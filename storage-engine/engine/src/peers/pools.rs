@@ -175,7 +175,7 @@ async fn list(
             disks.collect::<Vec<_>>()
         };
         let is_own = |(_, disk): &(NodeId, DiskRecord)| {
-            disk.takes_replicas() && disk.pool == name && !catalogue.is_given_up(disk.id)
+            disk.takes_replicas() && disk.pool == name && !catalogue.is_lost_or_replaced(disk.id)
         };
         let disks: Vec<(NodeId, DiskRecord)> = catalogue.nodes.values().flat_map(of_node).filter(is_own).collect();
         let healthy = disks

@@ -8,7 +8,7 @@ use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId, SnapshotId};
 use cairn_api::notes::CLAIM;
-use cairn_catalogue::bin::holding_up;
+use cairn_catalogue::bin::unreachable_to_shed;
 use cairn_catalogue::planner::displacement::displaced;
 use cairn_catalogue::{Binned, Catalogue, Command, Item, Refusal, SnapshotRecord, UndoCommand, VolumeRecord};
 use serde_json::{Value, json};
@@ -163,7 +163,7 @@ async fn shed_for_space(
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     if let Some(volume) = catalogue.volumes.get(&group) {
         let seen: Survey = survey::survey(engine, &catalogue, Some(volume)).await;
-        let offline: Vec<ReplicaId> = holding_up(&catalogue, group, |replica| seen.is_alive(replica));
+        let offline: Vec<ReplicaId> = unreachable_to_shed(&catalogue, group, |replica| seen.is_alive(replica));
         for replica in offline {
             shed(
                 engine,

@@ -134,7 +134,7 @@ fn donor_partners(catalogue: &Catalogue, disk: DiskId) -> Vec<DiskId> {
         if donors.clone().any(|donor| donor == disk) {
             found.extend(members);
         } else if members.clone().any(|member| member == disk) {
-            found.extend(donors.filter(|donor| !catalogue.is_given_up(*donor)));
+            found.extend(donors.filter(|donor| !catalogue.is_lost_or_replaced(*donor)));
         }
     }
     found

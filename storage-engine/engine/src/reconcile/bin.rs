@@ -14,7 +14,7 @@ use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, LogIndex};
 use cairn_api::units::BLOCK_BYTES;
-use cairn_catalogue::bin::{Eviction, Expiry, give_way, last_deletions};
+use cairn_catalogue::bin::{Eviction, Expiry, choose_evictions, last_deletions};
 use cairn_catalogue::planner::displacement::crowding_points;
 use cairn_catalogue::{Binned, Catalogue, Item, donors};
 use cairn_core::event::{BIN_WAIT, Command, CommandReply, Shortages, SpaceStatus, Waiter};
@@ -171,7 +171,7 @@ impl BinDriver {
             engine.fenced_wanted.lock().await.insert(disk, Instant::now());
         }
         let wanted: u64 = wanted_blocks(&space, &held, demand);
-        let mut evictions: Vec<Eviction> = give_way(&view, disk, held.entries, wanted);
+        let mut evictions: Vec<Eviction> = choose_evictions(&view, disk, held.entries, wanted);
         // An engine of release 0.1.0 cannot apply the command that sheds a replica.
         for eviction in evictions.iter_mut().filter(|_| !is_upgraded) {
             if let Eviction::Shed(group, _) = *eviction

@@ -30,9 +30,9 @@ impl Gateways {
             .iter()
             .find(|view| view.is_gateway())
             .and_then(DiskView::id);
-        let (last, first): (Vec<DiskId>, Vec<DiskId>) = serving
-            .into_iter()
-            .partition(|disk| view.is_given_up(*disk) || gateway == Some(*disk) || disks.is_unresponsive(*disk));
+        let (last, first): (Vec<DiskId>, Vec<DiskId>) = serving.into_iter().partition(|disk| {
+            view.is_lost_or_replaced(*disk) || gateway == Some(*disk) || disks.is_unresponsive(*disk)
+        });
         let choice = if first.is_empty() { last } else { first };
         let local = volume.replicas.iter().find(|replica| choice.contains(&replica.disk));
         let disk = local

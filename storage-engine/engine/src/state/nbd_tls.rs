@@ -101,7 +101,7 @@ impl NbdTls {
     fn current(&self) -> Option<Loaded> {
         let (config, watched) = self.0.as_ref()?;
         let mut watched = locked(watched);
-        let is_valid = |loaded: &Loaded| loaded.validity.is_some_and(Validity::holds_now);
+        let is_valid = |loaded: &Loaded| loaded.validity.is_some_and(Validity::is_valid_now);
         let was_valid: bool = is_valid(watched.last());
         let renewed: &Loaded = watched.get(|| {
             let renewed: Loaded = read(config)?;
@@ -127,7 +127,7 @@ fn read(config: &TlsConfig) -> Result<Loaded, TlsConfigError> {
     let cluster: Option<String> = chain.first().and_then(|own| Some(Identity::of(own).ok()?.cluster));
     let validity: Option<Validity> = chain.first().and_then(Validity::of);
     if let Some(validity) = validity {
-        validity.warn_of_end(&config.certificate.display());
+        validity.warn_if_expiring(&config.certificate.display());
     }
     let policy: TlsPolicy = if config.required {
         TlsPolicy::Required(server)

@@ -405,7 +405,7 @@ prop_compose! {
             holder,
             applied: entry_id((n[6], n[7])),
             hard_state: TableHardState { term: Term(n[8]), vote: ReplicaId(n[9]), commit: LogIndex(n[10]) },
-            begins_behind: entry_id((n[11], n[12])),
+            begins_after: entry_id((n[11], n[12])),
             size_blocks: n[13],
             base,
             filled_blocks: n[14],

@@ -173,7 +173,7 @@ impl FrontendSession for Session {
         self.protocol.received_end();
     }
 
-    fn has_taken_leave(&self) -> bool {
+    fn has_announced_disconnect(&self) -> bool {
         matches!(self.close_reason(), Some(CloseReason::Disconnected))
     }
 

@@ -73,7 +73,7 @@ impl History {
                 "sector {place} of the state between {} and {} is {value}, which it was not then:\n{}",
                 cut.asked,
                 cut.answered,
-                self.story_of(place)
+                self.events_of(place)
             );
             let before = cut.seen[super::place(place)].replace(*value);
             assert!(
@@ -115,7 +115,7 @@ impl History {
                 before = (end, Some(place));
             }
         }
-        let story = |place: Option<u64>| place.map_or_else(String::new, |place| self.story_of(place));
+        let story = |place: Option<u64>| place.map_or_else(String::new, |place| self.events_of(place));
         assert!(
             after.0 <= before.0,
             "the state asked for at {} and there at {} is of no moment: sector {:?} shows what began at {}, and sector {:?} \

@@ -225,7 +225,7 @@ impl History {
         if let Some(sector) = self.refuted.remove(&op) {
             panic!(
                 "the write {op:?} was acknowledged at {now}, though it never landed in sector {sector}:\n{}",
-                self.story_of(sector)
+                self.events_of(sector)
             );
         }
         for (offset, sector) in (0..).zip(self.sectors_of(&write.sectors)) {
@@ -397,7 +397,7 @@ impl History {
     }
 
     /// The history of a sector as text, one event per line.
-    pub fn story_of(&self, sector: u64) -> String {
+    pub fn events_of(&self, sector: u64) -> String {
         let mut text = String::new();
         for line in self.log.iter().filter(|line| line.sectors.contains(&sector)) {
             let Event {
@@ -426,7 +426,7 @@ impl History {
         panic!(
             "sector {sector} read as {value} by client {reader} from {} to {now}; possible were {possible:?}\n{}",
             read.began,
-            self.story_of(sector)
+            self.events_of(sector)
         );
     }
 }

@@ -103,7 +103,7 @@ impl World {
     /// A disk is declared lost only if it was away, and not together with many others.
     pub(super) fn check_loss(&self, leader: usize, node: usize, seen: &Observation) {
         let catalogue = self.catalogue();
-        if catalogue.is_given_up(disk_id(node)) || catalogue.nodes[&node_id(node)].drain.retires() {
+        if catalogue.is_lost_or_replaced(disk_id(node)) || catalogue.nodes[&node_id(node)].drain.retires() {
             return;
         }
         let has_watchers: bool = seen
@@ -235,7 +235,8 @@ impl World {
         }
         for (node, machine) in self.machines.iter().enumerate() {
             let is_known = catalogue.nodes.contains_key(&node_id(node));
-            let is_wrong: bool = is_known == machine.is_dead || is_known && catalogue.is_given_up(disk_id(node));
+            let is_wrong: bool =
+                is_known == machine.is_dead || is_known && catalogue.is_lost_or_replaced(disk_id(node));
             if is_wrong && !catalogue.is_taken_out(disk_id(node)) || catalogue.is_leaving(disk_id(node)) {
                 return Some(format!("the catalogue is wrong about node {node}"));
             }

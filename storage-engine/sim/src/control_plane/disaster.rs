@@ -247,7 +247,7 @@ impl World {
         let catalogue: Rc<Catalogue> = self.catalogue();
         for record in catalogue.nodes.values() {
             let node: usize = self.number(record.id);
-            if self.machines[node].is_dead && !catalogue.is_given_up(disk_id(node)) {
+            if self.machines[node].is_dead && !catalogue.is_lost_or_replaced(disk_id(node)) {
                 self.request(&Command::GiveUpDisk(disk_id(node)));
             }
             if record.drain.is_requested() {

@@ -116,7 +116,7 @@ impl World {
         };
         self.has_spare()
             && self.leader().is_some()
-            && dead.iter().all(|disk| catalogue.is_given_up(*disk))
+            && dead.iter().all(|disk| catalogue.is_lost_or_replaced(*disk))
             && catalogue.groups().all(bears)
     }
 

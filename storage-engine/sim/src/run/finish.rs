@@ -456,6 +456,6 @@ fn check_sector(history: &cairn_history::register::History, node: usize, sector:
     assert!(
         history.may_hold(sector, stamp),
         "[history] at rest, sector {sector} of node {node} holds {stamp}, which it cannot:\n{}",
-        history.story_of(sector)
+        history.events_of(sector)
     );
 }

@@ -23,7 +23,7 @@ fn clones_and_restores_count_each_other() {
     let admit = |scene: &Scene| admission::clone(&scene.catalogue, &scene.seen(), &source, None);
     let can_restore = |scene: &Scene, bytes: u64| {
         let request = PlacementRequest {
-            without_room: &admission::without_room_for(&scene.catalogue, &scene.seen(), bytes),
+            lacking_space: &admission::lacking_space_for(&scene.catalogue, &scene.seen(), bytes),
             ..PlacementRequest::new(3, "default")
         };
         placement::place(&scene.catalogue, &scene.seen(), &request).is_ok()

@@ -3,7 +3,7 @@
 use cairn_api::ids::GroupId;
 
 use super::{GIB, Scene};
-use crate::bin::{Eviction, give_way, holding_up, spare_replica};
+use crate::bin::{Eviction, choose_evictions, spare_replica, unreachable_to_shed};
 use crate::placement::{self, PlacementRequest};
 use crate::planner::admission;
 use crate::redundancy::{Presence, has_one_copy};
@@ -55,11 +55,11 @@ fn a_removed_node_returns_with_the_last_replicas_of_live_and_deleted_volumes() {
     });
     scene.lose(&[4]);
     settle(&mut scene);
-    assert!(scene.catalogue.is_given_up(disk(4)));
+    assert!(scene.catalogue.is_lost_or_replaced(disk(4)));
     assert_eq!(replicas(&scene), before);
     scene.silence(&[]);
     scene.poll(1);
-    assert!(!scene.catalogue.is_given_up(disk(4)));
+    assert!(!scene.catalogue.is_lost_or_replaced(disk(4)));
     assert_eq!((replicas(&scene), scene.catalogue.bin().len()), (before, 1));
 }
 
@@ -141,7 +141,7 @@ fn an_unreachable_replica_is_shed_too_only_if_that_leaves_a_reachable_one() {
         let (first, offline, expected) = (on(&[1])[0], on(offline), on(expected));
         scene.run(Command::Undo(UndoCommand::Shed(FIRST, first)));
         assert_eq!(
-            holding_up(&scene.catalogue, FIRST, |own| !offline.contains(&own)),
+            unreachable_to_shed(&scene.catalogue, FIRST, |own| !offline.contains(&own)),
             expected
         );
     }
@@ -151,7 +151,7 @@ fn an_unreachable_replica_is_shed_too_only_if_that_leaves_a_reachable_one() {
 fn a_disk_sheds_before_it_purges_and_spares_what_takes_nothing_of_it() {
     let scene = binned(3, &[&[1], &[1], &[1, 2, 3]]);
     let bin = scene.catalogue.bin();
-    let freed = |wanted| give_way(&scene.catalogue, disk(1), bin.iter().copied().zip([0, 10, 10]), wanted);
+    let freed = |wanted| choose_evictions(&scene.catalogue, disk(1), bin.iter().copied().zip([0, 10, 10]), wanted);
     let shed = Eviction::Shed(
         GroupId(4),
         spare_replica(&scene.catalogue, GroupId(4), disk(1)).unwrap(),
@@ -233,7 +233,7 @@ fn a_volume_that_moves_sheds_any_replica_and_its_move_is_cancelled() {
         let replica = spare_replica(&scene.catalogue, FIRST, disk(full)).unwrap();
         let held = [(scene.catalogue.bin()[0], 10)];
         assert_eq!(
-            give_way(&scene.catalogue, disk(full), held, 10),
+            choose_evictions(&scene.catalogue, disk(full), held, 10),
             [Eviction::Shed(FIRST, replica)]
         );
         scene.run(Command::Undo(UndoCommand::Shed(FIRST, replica)));

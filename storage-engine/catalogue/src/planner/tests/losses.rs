@@ -22,7 +22,7 @@ fn what_a_lost_node_had_is_spread_over_the_others_and_the_node_is_forgotten() {
     scene.silence(&[1]);
     scene.poll(0);
     scene.poll(599);
-    assert!(!scene.catalogue.is_given_up(disk(1)));
+    assert!(!scene.catalogue.is_lost_or_replaced(disk(1)));
     scene.poll(1);
     assert_eq!(
         scene.catalogue.replacements[&disk(1)].left,
@@ -214,7 +214,7 @@ fn the_last_node_to_return_from_an_outage_is_waited_for() {
     scene.silence(&[6]);
     scene.poll(1);
     scene.poll(299);
-    assert!(!scene.catalogue.is_given_up(disk(6)));
+    assert!(!scene.catalogue.is_lost_or_replaced(disk(6)));
     scene.poll(1);
-    assert!(scene.catalogue.is_given_up(disk(6)));
+    assert!(scene.catalogue.is_lost_or_replaced(disk(6)));
 }

@@ -100,11 +100,11 @@ fn a_permit_expires_and_renewals_keep_no_dead_node() {
     drain(&mut scene, 4, false).unwrap();
     scene.silence(&[4]);
     for after_s in [0, 1799, 1] {
-        assert!(!scene.catalogue.is_given_up(disk(4)));
+        assert!(!scene.catalogue.is_lost_or_replaced(disk(4)));
         drain(&mut scene, 4, false).unwrap();
         scene.poll(after_s);
     }
-    assert!(scene.catalogue.is_given_up(disk(4)));
+    assert!(scene.catalogue.is_lost_or_replaced(disk(4)));
 }
 
 #[test]

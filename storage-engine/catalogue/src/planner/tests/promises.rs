@@ -163,7 +163,7 @@ fn a_replacement_is_cancelled_but_for_moves_that_change_voters_already() {
         [GroupId::META, FIRST, FIRST.next()].map(|group| scene.nodes_of(group)),
         [[1, 2, 3], [1, 2, 4], [1, 2, 3]]
     );
-    assert!(!scene.catalogue.is_given_up(disk(3)));
+    assert!(!scene.catalogue.is_lost_or_replaced(disk(3)));
 }
 
 #[test]

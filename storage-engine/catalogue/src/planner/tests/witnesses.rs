@@ -209,7 +209,7 @@ fn a_restore_needs_no_free_space_on_the_disk_of_its_witness() {
     let scene = Scene::new(3, &[]);
     let place = |count: usize| {
         let request = PlacementRequest {
-            without_room: &[disk(1)],
+            lacking_space: &[disk(1)],
             ..PlacementRequest::of_volume(count, "default")
         };
         placement::place(&scene.catalogue, &scene.seen(), &request).ok()?.pop()

@@ -280,7 +280,7 @@ impl DiskContext {
     }
 
     /// By how many blocks the group's replica may grow to catch up.
-    pub(crate) fn room_to_catch_up(&self, group: GroupId, may_overdraw: bool) -> u64 {
+    pub(crate) fn catch_up_capacity(&self, group: GroupId, may_overdraw: bool) -> u64 {
         let reserved: u64 = self
             .ledger
             .transfers

@@ -358,7 +358,7 @@ impl Group {
         let mut room: Room = context.room(self.is_external());
         if self.admission.may_overdraw {
             room.room_blocks = context
-                .room_to_catch_up(self.spec.group, true)
+                .catch_up_capacity(self.spec.group, true)
                 .saturating_sub(context.log.waiting_blocks());
         }
         for (place, entry) in wire.entries.iter().enumerate() {

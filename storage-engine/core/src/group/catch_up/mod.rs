@@ -131,7 +131,7 @@ use crate::log::{Record, Ticket};
 use crate::map::BlockMap;
 use crate::time::Timestamp;
 
-pub(crate) use receive::REPLY_ROOM_BLOCKS;
+pub(crate) use receive::REPLY_SPACE_BLOCKS;
 
 /// A replica's side of state transfers, as their source or their target.
 #[derive(Default)]

@@ -111,7 +111,7 @@ pub(super) fn plan(
             answer.rows.extend(found);
         }
         (at, leaves) = (range.end, leaves + 1);
-        if map.is_look_over() || (mutated!(seeded, CatchUpEndsEarly) && answer.blocks > 0) {
+        if map.has_enough_misses() || (mutated!(seeded, CatchUpEndsEarly) && answer.blocks > 0) {
             break;
         }
         if at < whole.end

@@ -19,7 +19,7 @@ use cairn_format::volume_state::VolumeState;
 use super::Transfers;
 use super::batch::Extent;
 use super::flow::{REPLY_BYTES_MIN, reply_cost};
-use super::receive::{OpenRequest, REPLY_ROOM_BLOCKS, Receiver};
+use super::receive::{OpenRequest, REPLY_SPACE_BLOCKS, Receiver};
 use crate::disk::DiskContext;
 use crate::event::Report;
 use crate::map::{LEAF_SLOTS, StagedRow};
@@ -87,7 +87,7 @@ impl Receiver {
         if limit != 0 && !context.catch_up.admits(self.offer.group, context.now) {
             return 0;
         }
-        if context.log.free_blocks() < REPLY_ROOM_BLOCKS
+        if context.log.free_blocks() < REPLY_SPACE_BLOCKS
             || (self.is_throttled() && !context.throttle.admits(self.offer.group, context.now))
         {
             return 0;
@@ -96,7 +96,7 @@ impl Receiver {
         let bounds: [Option<u64>; 5] = [
             Some(context.window_bytes_max().min(context.config.limits.receive_bytes_max) as u64),
             Some(context.log.free_blocks() * BLOCK_BYTES),
-            Some(context.room_to_catch_up(self.offer.group, false) * BLOCK_BYTES),
+            Some(context.catch_up_capacity(self.offer.group, false) * BLOCK_BYTES),
             (limit != 0).then(|| self.round_trip.window_bytes(limit, LIMITED_SPAN)),
             has_clients.then(|| self.round_trip.window_bytes(context.throttle.rate(), THROTTLED_SPAN)),
         ];

@@ -21,7 +21,7 @@ use crate::time::Timestamp;
 /// The most memory that one block takes in a block map.
 const SLOT_BYTES: u64 = 16;
 /// The typical disk space of one reply of a state transfer, in blocks: its data and its headers.
-pub(crate) const REPLY_ROOM_BLOCKS: u64 = 256 + 64;
+pub(crate) const REPLY_SPACE_BLOCKS: u64 = 256 + 64;
 /// After this long without a leader, a transfer releases its reserved space and its turn. Its received data stays.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 

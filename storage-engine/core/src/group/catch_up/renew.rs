@@ -76,7 +76,7 @@ impl Transfers<'_> {
     /// Whether the replica must discard its own state for the offered one: an earlier transfer was abandoned because
     /// both did not fit, and this one would be too.
     pub(super) fn is_to_renew(&self, context: &DiskContext, offer: &CatchUpOffer) -> bool {
-        let room: u64 = context.room_to_catch_up(self.spec.group, self.admission.may_overdraw());
+        let room: u64 = context.catch_up_capacity(self.spec.group, self.admission.may_overdraw());
         let own = self.map.space().stored();
         let is_hopeless = offer.blocks > room && own > 0;
         let fits = offer.blocks <= room + own;

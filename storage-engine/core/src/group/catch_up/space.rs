@@ -14,7 +14,7 @@ use cairn_api::ids::GroupId;
 use cairn_format::peer::CatchUpOffer;
 use cairn_format::transfer::Transfer;
 
-use super::{CatchUp, REPLY_ROOM_BLOCKS, Transfers};
+use super::{CatchUp, REPLY_SPACE_BLOCKS, Transfers};
 use crate::disk::DiskContext;
 use crate::disk::space::ledger::Booking;
 use crate::map::BlockMap;
@@ -54,7 +54,7 @@ impl Transfers<'_> {
     pub(super) fn admit_transfer(&mut self, context: &mut DiskContext, offer: &CatchUpOffer) -> Option<u64> {
         self.book(context);
         let charged: u64 = self.map.blocks_in_all() - self.catch_up.booking(self.map).surplus_blocks;
-        let room: u64 = context.room_to_catch_up(self.spec.group, self.admission.may_overdraw());
+        let room: u64 = context.catch_up_capacity(self.spec.group, self.admission.may_overdraw());
         // Another offer of the same state never raises the charge.
         let same: Option<&Transfer> = self
             .map
@@ -76,7 +76,7 @@ impl Transfers<'_> {
             return None;
         }
         let is_bare: bool = self.spec.is_external() || offer.state.is_witness(offer.to);
-        let needed: u64 = if is_bare { 1 } else { REPLY_ROOM_BLOCKS };
+        let needed: u64 = if is_bare { 1 } else { REPLY_SPACE_BLOCKS };
         if context.room(is_bare).free_blocks < needed {
             // Within its capacity, a disk gets free segments by garbage collection.
             self.catch_up.is_crowded_out |= context.is_beyond_capacity(false) && !self.catch_up.is_staging(self.map);

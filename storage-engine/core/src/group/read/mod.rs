@@ -24,7 +24,7 @@ use super::lost_blocks::copies_placeholders;
 use super::revert::WriteBack;
 use crate::disk::base::{self, MapRead, Query, Shown, ShownContent};
 use crate::disk::joint_read::{JointRead, PiecePlace, join_reads, slice_of};
-use crate::disk::pager::Unseen;
+use crate::disk::pager::LookupError;
 use crate::disk::postponed::Postponed;
 use crate::disk::repair::RepairOutcome;
 use crate::disk::repair::loss::Loss;
@@ -225,11 +225,11 @@ impl Group {
         &self,
         groups: &BTreeMap<GroupId, Self>,
         query: Query,
-    ) -> Result<ReadAnswer, Unseen<GatewayResult>> {
+    ) -> Result<ReadAnswer, LookupError<GatewayResult>> {
         let home = self.spec.group;
-        let refused = |error| Unseen::Refused(GatewayResult::Failed(error));
+        let refused = |error| LookupError::Refused(GatewayResult::Failed(error));
         match query {
-            Query::Barrier | Query::Reservations | Query::Account(_) => Err(Unseen::Refused(GatewayResult::Retry)),
+            Query::Barrier | Query::Reservations | Query::Account(_) => Err(LookupError::Refused(GatewayResult::Retry)),
             Query::Blocks { opened, .. } | Query::Status { opened, .. } if self.attachment.supersedes(opened) => {
                 Err(refused(BlockError::Superseded))
             }
@@ -272,7 +272,7 @@ impl Group {
         &mut self,
         context: &mut DiskContext,
         read: MapRead,
-        shown: Result<ReadAnswer, Unseen<GatewayResult>>,
+        shown: Result<ReadAnswer, LookupError<GatewayResult>>,
     ) {
         // While a background read was queued, a state transfer may have replaced the replica's snapshots.
         if read.origin.is_background()
@@ -300,8 +300,8 @@ impl Group {
                 return;
             }
             Ok(ReadAnswer::Status(extents)) => GatewayResult::Status(extents),
-            Err(Unseen::Refused(result)) => result,
-            Err(Unseen::Evicted(group, missing)) => {
+            Err(LookupError::Refused(result)) => result,
+            Err(LookupError::Evicted(group, missing)) => {
                 return context.postpone(Postponed::Read(read), group, missing);
             }
         };

@@ -629,7 +629,7 @@ fn the_log_never_goes_back_to_an_earlier_opening() {
 }
 
 #[test]
-fn a_frame_of_a_later_opening_stands_against_a_segment_that_was_given_up() {
+fn a_frame_of_a_later_opening_stands_against_an_abandoned_segment() {
     let (mut rig, _) = with_frames(3);
     let tail = tail_of(&rig.recover().0);
     let header = SegmentHeader {

@@ -75,7 +75,7 @@ use crate::disk::space::live::LiveBlocks;
 use crate::disk::space::segments::Role;
 use crate::disk::{CollectionRead, DiskContext, ReadPurpose};
 use crate::event::{CollectionReport, DiskFault, IoId, Report};
-use crate::group::REPLY_ROOM_BLOCKS;
+use crate::group::REPLY_SPACE_BLOCKS;
 use crate::log::LogWrite;
 use crate::map::DiskRun;
 use crate::time::Timestamp;
@@ -268,7 +268,7 @@ impl Collector {
             return;
         }
         let is_starved: bool = context.log.free_segments_count() <= context.ledger.reserve() + 1
-            || context.log.free_blocks() < REPLY_ROOM_BLOCKS
+            || context.log.free_blocks() < REPLY_SPACE_BLOCKS
             || context.is_first_waiter_blocked();
         if is_starved && context.dying_segments() == usize::from(context.discards.is_in_flight()) {
             groups

@@ -36,7 +36,7 @@ enum Admission {
 }
 
 pub(super) async fn run(engine: &Arc<Engine>, mut stream: TcpStream) -> Result<(), Failure> {
-    cairn_reactor::notice_the_dead(&stream).map_err(Failure::unavailable)?;
+    cairn_reactor::enable_keepalive(&stream).map_err(Failure::unavailable)?;
     let mut random: [u8; 17] = [0; 17];
     getrandom::fill(&mut random).map_err(Failure::unavailable)?;
     let mut login = Login::new(random);

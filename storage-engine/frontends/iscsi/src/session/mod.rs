@@ -327,7 +327,7 @@ impl FrontendSession for Session {
         self.close("the initiator disconnected");
     }
 
-    fn has_taken_leave(&self) -> bool {
+    fn has_announced_disconnect(&self) -> bool {
         false
     }
 

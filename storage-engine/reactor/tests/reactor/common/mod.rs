@@ -193,7 +193,7 @@ pub struct TinySession {
     output: Vec<Bytes>,
     in_flight: usize,
     ended: bool,
-    has_taken_leave: bool,
+    has_announced_disconnect: bool,
 }
 
 pub fn request(kind: u32, tag: u64, length: usize) -> Vec<u8> {
@@ -244,7 +244,7 @@ impl FrontendSession for TinySession {
                 self.in_flight += 1;
                 self.requests.push((tag, BlockOp::Read { offset, length }));
             }
-            _ => (self.ended, self.has_taken_leave) = (true, true),
+            _ => (self.ended, self.has_announced_disconnect) = (true, true),
         }
     }
 
@@ -265,8 +265,8 @@ impl FrontendSession for TinySession {
         self.ended = true;
     }
 
-    fn has_taken_leave(&self) -> bool {
-        self.has_taken_leave
+    fn has_announced_disconnect(&self) -> bool {
+        self.has_announced_disconnect
     }
 
     fn take_requests(&mut self, requests: &mut Vec<(Tag, BlockOp)>) {
