@@ -96,12 +96,10 @@ impl Session {
     }
 }
 
-/// Why a connection is over.
+/// Why a connection is over before the round drains.
 enum End {
     /// It broke, or was dropped.
     Gone,
-    /// It was left in order, with nothing in flight.
-    Left,
     Violated,
 }
 
@@ -155,7 +153,7 @@ impl Client {
     pub(super) fn run(mut self) -> Result<()> {
         self.stage.fabric.enter()?;
         while !self.stage.is_draining() {
-            if matches!(self.connection(), End::Violated) {
+            if self.connection().is_err() {
                 break;
             }
         }
@@ -163,10 +161,10 @@ impl Client {
     }
 
     /// One connection, from its beginning to its end.
-    fn connection(&mut self) -> End {
+    fn connection(&mut self) -> Result<(), Violated> {
         let Some(engine) = self.engine() else {
             thread::sleep(RECONNECT_PAUSE);
-            return End::Gone;
+            return Ok(());
         };
         // Read before the connection is made and again after: then it belongs to this life and to no other.
         let life = self.stage.life(engine);
@@ -177,7 +175,7 @@ impl Client {
         let connected = Nbd::connect_as(&self.stage.gateways[engine], &self.volume().name, dialect);
         let Some(nbd) = connected.ok().filter(|_| self.stage.life(engine) == life) else {
             thread::sleep(RECONNECT_PAUSE);
-            return End::Gone;
+            return Ok(());
         };
         self.volume().recorder.tally.connections.fetch_add(1, Ordering::Relaxed);
         self.dropped = self.volume().drops();
@@ -190,53 +188,40 @@ impl Client {
             next_send: Instant::now(),
             next_trickle: Instant::now(),
         };
-        let end = self.serve(&mut session);
-        match end {
-            End::Left => {
+        match self.serve(&mut session) {
+            Ok(()) => {
                 // The server ends the connection in any case.
                 let _ = session.nbd.disconnect();
-                end
+                Ok(())
             }
-            End::Gone => match self.bury(session) {
-                Ok(()) => end,
-                Err(violated) => violated.into(),
-            },
-            End::Violated => end,
+            Err(End::Gone) => self.bury(session),
+            Err(End::Violated) => Err(Violated),
         }
     }
 
-    /// Sends and receives until the connection is over.
-    fn serve(&mut self, session: &mut Session) -> End {
+    /// Sends and receives until the connection is over. Succeeds if the round drains with nothing in flight.
+    fn serve(&mut self, session: &mut Session) -> Result<(), End> {
         loop {
             let is_leaving = self.stage.is_draining();
             if is_leaving && session.flights.is_empty() {
-                return End::Left;
+                return Ok(());
             }
             let is_unwanted = self.engine() != Some(session.engine) || self.volume().drops() != self.dropped;
             let oldest = session.flights.values().map(|flight| flight.sent).min();
             if is_unwanted || oldest.is_some_and(|sent| sent.elapsed() > REPLY_TIMEOUT) {
-                return End::Gone;
+                return Err(End::Gone);
             }
             while !is_leaving && session.may_send() {
                 let pause = Duration::from_micros(self.rng.below(PAUSE_US_MAX));
                 session.next_send = Instant::now() + pause;
                 session.next_trickle = Instant::now() + TRICKLE;
-                match self.send(session) {
-                    Ok(true) => {}
-                    Ok(false) => return End::Gone,
-                    Err(violated) => return violated.into(),
-                }
+                self.send(session)?;
             }
             let wait = session.next_send.saturating_duration_since(Instant::now()).min(GLANCE);
             let wait = if session.flights.len() < DEPTH { wait } else { GLANCE };
-            match session.nbd.receive_within(wait.max(Duration::from_millis(1))) {
-                Ok(None) => {}
-                Ok(Some(reply)) => match self.take(session, &reply) {
-                    Ok(true) => {}
-                    Ok(false) => return End::Gone,
-                    Err(violated) => return violated.into(),
-                },
-                Err(_) => return End::Gone,
+            let received = session.nbd.receive_within(wait.max(Duration::from_millis(1)));
+            if let Some(reply) = received.map_err(|_| End::Gone)? {
+                self.take(session, &reply)?;
             }
         }
     }
@@ -267,13 +252,12 @@ impl Client {
         (session.engine as u64 + 1) * 100_000 + session.life
     }
 
-    /// Sends one request. Says whether the connection still stands.
-    fn send(&mut self, session: &mut Session) -> Result<bool, Violated> {
-        let request = self.draw();
+    /// Sends one request.
+    fn send(&mut self, session: &mut Session) -> Result<(), End> {
+        let (sectors, kind) = self.draw();
         let volume = &self.stage.volumes[self.volume];
         let now = self.stage.now();
         let number = Self::number(session);
-        let (sectors, kind) = (request.sectors, request.kind);
         let count = sectors.end - sectors.start;
         let begun = volume.recorder.with(|history| match kind {
             Drawn::Flush => Some((None, 0)),
@@ -286,12 +270,9 @@ impl Client {
             }
             Drawn::Trim | Drawn::Zero => Some((Some(history.begin_write(now, number, sectors.clone(), 0)), 0)),
         })?;
-        let Some((op, stamp)) = begun else { return Ok(true) };
+        let Some((op, stamp)) = begun else { return Ok(()) };
         let payload: Vec<u8> = match kind {
-            Drawn::Write { .. } => (stamp..)
-                .zip(sectors.clone())
-                .flat_map(|(stamp, place)| content::sector(stamp, place))
-                .collect(),
+            Drawn::Write { .. } => stamped(stamp, sectors.clone()),
             _ => Vec::new(),
         };
         let (command, flags) = kind.command();
@@ -308,18 +289,20 @@ impl Client {
         // A request that was sent in part is buried like one that was sent whole.
         let cookie = sent.as_ref().copied().unwrap_or(u64::MAX);
         session.flights.insert(cookie, flight);
-        Ok(sent.is_ok())
+        sent.map(drop).map_err(|_| End::Gone)
     }
 
-    /// Takes an answer. Says whether the connection is of any more use.
-    fn take(&mut self, session: &mut Session, reply: &Reply) -> Result<bool, Violated> {
+    /// Takes an answer.
+    fn take(&mut self, session: &mut Session, reply: &Reply) -> Result<(), End> {
         let recorder = &self.stage.volumes[self.volume].recorder;
         let Some(flight) = session.flights.remove(&reply.cookie) else {
-            return Err(recorder.violated(format!("a reply to no request: cookie {}", reply.cookie)));
+            return Err(recorder
+                .violated(format!("a reply to no request: cookie {}", reply.cookie))
+                .into());
         };
         let now = self.stage.now();
         recorder.note_wait(u64::try_from(flight.sent.elapsed().as_nanos()).unwrap_or(u64::MAX));
-        let Some(op) = flight.op else { return Ok(true) };
+        let Some(op) = flight.op else { return Ok(()) };
         let number = Self::number(session);
         match (flight.is_write, reply.error) {
             (true, 0) => {
@@ -331,21 +314,13 @@ impl Client {
                 }
             }
             (false, 0) => {
-                recorder.with(|history| {
-                    let values: Vec<u64> = flight
-                        .sectors
-                        .clone()
-                        .zip(reply.data.chunks(SECTOR))
-                        .map(|(place, sector)| content::check(sector, place))
-                        .collect();
-                    history.end_read(now, op, number, &values);
-                })?;
+                recorder.with(|history| history.end_read(now, op, number, &stamps_in(&reply.data, flight.sectors)))?;
                 recorder.tally.reads.fetch_add(1, Ordering::Relaxed);
             }
             (true, error) => return self.refused(session, &flight, op, error),
             (false, wire::ESHUTDOWN) => {
                 recorder.with(|history| history.forget_read(op))?;
-                return Ok(false);
+                return Err(End::Gone);
             }
             (false, wire::EIO) if self.stage.has_rot.load(Ordering::SeqCst) => {
                 recorder.tally.unreadable.fetch_add(1, Ordering::Relaxed);
@@ -353,30 +328,34 @@ impl Client {
             }
             (false, error) => {
                 let what = format!("a read of sectors {:?} failed with error {error}", flight.sectors);
-                return Err(recorder.violated(what));
+                return Err(recorder.violated(what).into());
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// A write was refused: it may have landed before, in part or whole, and will not later.
-    fn refused(&self, session: &mut Session, flight: &Flight, op: OpId, error: u32) -> Result<bool, Violated> {
+    fn refused(&self, session: &mut Session, flight: &Flight, op: OpId, error: u32) -> Result<(), End> {
         let recorder = &self.volume().recorder;
         // A write of part of a block reads the rest first.
         let is_unreadable = error == wire::EIO && self.stage.has_rot.load(Ordering::SeqCst);
         if !is_unreadable && ![wire::EPERM, wire::ENOSPC, wire::ESHUTDOWN].contains(&error) {
             let what = format!("a write of sectors {:?} failed with error {error}", flight.sectors);
-            return Err(recorder.violated(what));
+            return Err(recorder.violated(what).into());
         }
         recorder.tally.refused.fetch_add(1, Ordering::Relaxed);
         let now = self.stage.now();
         recorder.with(|history| history.fail(now, op))?;
         session.next_send = Instant::now() + BUSY_PAUSE;
         // Fenced for good, or the engine is about to end: another connection may do better.
-        Ok(error != wire::ESHUTDOWN)
+        if error == wire::ESHUTDOWN {
+            Err(End::Gone)
+        } else {
+            Ok(())
+        }
     }
 
-    fn draw(&mut self) -> Request {
+    fn draw(&mut self) -> (Range<u64>, Drawn) {
         let is_hot = self.rng.chance(HOT_PERCENT);
         let blocks = if is_hot { HOT_BLOCKS } else { self.volume().blocks };
         let sizes = [1, 1, 1, 2, 4, if is_hot { 1 } else { BLOCKS_MAX }];
@@ -386,15 +365,14 @@ impl Client {
         let aligned = first * BLOCK_SECTORS..(first + count) * BLOCK_SECTORS;
         let dice = self.rng.below(100);
         let fua = self.rng.chance(10);
-        let (sectors, kind) = match (self.role, dice) {
+        match (self.role, dice) {
             (Role::Writer, 0..45) => (aligned, Drawn::Write { fua }),
             (Role::Writer, 45..58) => (self.shave(aligned), Drawn::Write { fua }),
             (Role::Writer, 58..61) => (aligned, Drawn::Trim),
             (Role::Writer, 61..65) => (aligned, Drawn::Zero),
             (Role::Writer, 65..66) => (0..0, Drawn::Flush),
             _ => (aligned, Drawn::Read),
-        };
-        Request { sectors, kind }
+        }
     }
 
     /// Takes a few sectors off both ends, leaving at least one.
@@ -409,9 +387,18 @@ impl Client {
     }
 }
 
-struct Request {
-    sectors: Range<u64>,
-    kind: Drawn,
+/// The content of a write to `sectors`, whose first sector has this stamp.
+pub(super) fn stamped(stamp: u64, sectors: Range<u64>) -> Vec<u8> {
+    let places = (stamp..).zip(sectors);
+    places
+        .flat_map(|(stamp, place)| content::sector(stamp, place))
+        .collect()
+}
+
+/// The stamps in `data`, which was read from `sectors`. Call it within `Recorder::with`, which catches a failed check.
+pub(super) fn stamps_in(data: &[u8], sectors: Range<u64>) -> Vec<u64> {
+    let places = sectors.zip(data.chunks(SECTOR));
+    places.map(|(place, sector)| content::check(sector, place)).collect()
 }
 
 #[derive(Clone, Copy)]

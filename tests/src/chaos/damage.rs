@@ -112,28 +112,22 @@ fn frames(file: &File, size: u64) -> Result<Vec<Frame>> {
 }
 
 /// The frames that a much later one vouches for.
-fn settled(file: &File, size: u64) -> Result<Vec<Frame>> {
-    let all = frames(file, size)?;
+fn settled(file: &File) -> Result<Vec<Frame>> {
+    let mut all = frames(file, file.metadata()?.len())?;
     let vouched = all.iter().map(|frame| frame.durable_upto).max().unwrap_or(0);
-    Ok(all
-        .into_iter()
-        .filter(|frame| frame.sequence + MARGIN < vouched)
-        .collect())
+    all.retain(|frame| frame.sequence + MARGIN < vouched);
+    Ok(all)
 }
 
 /// Changes bytes in `count` payload blocks: what clients have written, and commands of the meta group. Says how many.
 pub(super) fn rot(path: &Path, count: usize, rng: &mut Rng) -> Result<u64> {
     let file = open(path)?;
-    let size = file.metadata()?.len();
-    let frames: Vec<Frame> = settled(&file, size)?
-        .into_iter()
-        .filter(|frame| frame.payload_blocks > 0)
-        .collect();
+    let mut frames = settled(&file)?;
+    frames.retain(|frame| frame.payload_blocks > 0);
     if frames.is_empty() {
         return Ok(0);
     }
     let mut buffer = Buffer::new(BLOCK);
-    let mut changed = 0;
     for _ in 0..count {
         let frame = frames[rng.pick(frames.len())];
         let block = frame.block + frame.header_blocks + rng.below(frame.payload_blocks);
@@ -143,9 +137,8 @@ pub(super) fn rot(path: &Path, count: usize, rng: &mut Rng) -> Result<u64> {
             buffer.as_mut()[at] ^= 1 << rng.below(8);
         }
         file.write_all_at(buffer.as_mut(), block * BLOCK_BYTES)?;
-        changed += 1;
     }
-    Ok(changed)
+    Ok(count as u64)
 }
 
 /// The sequence of the first frame that a start reads: what stands before it is in the last checkpoint.
@@ -165,9 +158,8 @@ fn first_needed(file: &File) -> Result<u64> {
 /// Damages the header of a frame in the middle of a stopped engine's log. Says which, or that there is none yet.
 pub(super) fn break_log(path: &Path, rng: &mut Rng) -> Result<Option<u64>> {
     let file = open(path)?;
-    let size = file.metadata()?.len();
     let begins = first_needed(&file)?;
-    let mut frames = settled(&file, size)?;
+    let mut frames = settled(&file)?;
     frames.retain(|frame| frame.sequence >= begins);
     let middle = &frames[frames.len() / 4..];
     if middle.is_empty() {

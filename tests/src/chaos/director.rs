@@ -83,6 +83,7 @@ pub(super) struct Director<'a> {
     rng: Rng,
     /// What happened, and when since the round's start.
     pub(super) story: Vec<(Duration, String)>,
+    /// The figures of the whole run, this round included.
     pub(super) figures: Figures,
 }
 
@@ -237,10 +238,7 @@ impl<'a> Director<'a> {
         if !self.plan.keeps_leadership {
             return volume.site();
         }
-        let tool = self
-            .cluster
-            .cairn()
-            .args(["volume", "show", &volume.name, "-o", "json"]);
+        let tool = self.cluster.command(&format!("volume show {} -o json", volume.name));
         let shown = tool.timeout(LEADER_ASKED_MAX).ok().and_then(|ran| ran.json());
         let leader = shown.ok().and_then(|shown| shown["leader"].as_str().map(str::to_owned));
         let engines = &self.cluster.engines;
@@ -477,12 +475,9 @@ impl<'a> Director<'a> {
             self.resume(engine)?;
             self.start(engine)?;
         }
-        crate::wait::until("engines end after SIGTERM", END_MAX, || {
+        crate::wait::until_true("engines end after SIGTERM", END_MAX, || {
             self.watch()?;
-            if self.processes.contains(&Process::Ending) {
-                bail!("one still runs");
-            }
-            Ok(())
+            Ok(!self.processes.contains(&Process::Ending))
         })?;
         for errand in self.errands.drain(..) {
             // What it did is judged by the history.

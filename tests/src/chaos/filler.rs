@@ -1,7 +1,7 @@
 //! Fills one engine's disk: a volume with a single replica, written until there is no space.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -21,20 +21,16 @@ const WRITE_BYTES: u32 = 1 << 20;
 /// The volume must be there by then, whatever else is wrong: the control API needs a majority.
 const CREATE_MAX: Duration = Duration::from_secs(40);
 
-/// A volume being filled, and the engine that has its replica once that is known.
+/// A volume being filled.
 pub(super) struct Filler {
-    thread: JoinHandle<()>,
+    thread: JoinHandle<(Option<usize>, bool)>,
     stop: Arc<AtomicBool>,
-    /// The engine whose disk is full.
-    full: Arc<Mutex<Option<usize>>>,
-    /// The engine that is being filled.
-    target: Arc<Mutex<Option<usize>>>,
 }
 
 struct Worker {
     stop: Arc<AtomicBool>,
-    full: Arc<Mutex<Option<usize>>>,
-    target: Arc<Mutex<Option<usize>>>,
+    /// The engine that is being filled.
+    target: Option<usize>,
     gateways: Vec<Address>,
     names: Vec<String>,
     cli: std::path::PathBuf,
@@ -44,54 +40,38 @@ struct Worker {
 impl Filler {
     pub(super) fn start(cluster: &Cluster, fabric: Arc<Fabric>) -> Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
-        let full = Arc::new(Mutex::new(None));
-        let target = Arc::new(Mutex::new(None));
-        let worker = Worker {
+        let engines: &[crate::Engine] = &cluster.engines;
+        let mut worker = Worker {
             stop: Arc::clone(&stop),
-            full: Arc::clone(&full),
-            target: Arc::clone(&target),
-            gateways: cluster.engines.iter().map(crate::Engine::nbd_tcp).collect(),
-            names: cluster
-                .engines
-                .iter()
-                .map(|engine| engine.config.name.clone())
-                .collect(),
+            target: None,
+            gateways: engines.iter().map(crate::Engine::nbd_tcp).collect(),
+            names: engines.iter().map(|engine| engine.config.name.clone()).collect(),
             cli: cluster.binaries().cli.clone(),
-            controls: cluster.engines.iter().map(crate::Engine::control_address).collect(),
+            controls: engines.iter().map(crate::Engine::control_address).collect(),
         };
         let thread = thread::Builder::new().name("filler".to_owned()).spawn(move || {
             if fabric.enter().is_err() {
-                return;
+                return (None, false);
             }
             while !worker.stop.load(Ordering::SeqCst) {
                 // Faults go on meanwhile: it tries until it is told to stop.
-                if let Ok(engine) = worker.fill() {
-                    *worker.full.lock().unwrap_or_else(PoisonError::into_inner) = Some(engine);
-                    return;
+                if worker.fill().is_ok() {
+                    return (worker.target, true);
                 }
                 thread::sleep(Duration::from_millis(100));
             }
+            (worker.target, false)
         })?;
-        Ok(Self {
-            thread,
-            stop,
-            full,
-            target,
-        })
+        Ok(Self { thread, stop })
     }
 
     /// Goes on filling for at most `limit` more, then stops. Says which engine was being filled, if that is known, and
     /// whether it is full.
     pub(super) fn finish(self, limit: Duration) -> (Option<usize>, bool) {
         // Whether it has ended is all that is asked for here.
-        let _ = wait::until("the disk is full", limit, || {
-            self.thread.is_finished().then_some(()).context("not yet")
-        });
+        let _ = wait::until_true("the disk is full", limit, || Ok(self.thread.is_finished()));
         self.stop.store(true, Ordering::SeqCst);
-        let _ = self.thread.join();
-        let full = *self.full.lock().unwrap_or_else(PoisonError::into_inner);
-        let target = *self.target.lock().unwrap_or_else(PoisonError::into_inner);
-        (full.or(target), full.is_some())
+        self.thread.join().unwrap_or_default()
     }
 }
 
@@ -104,7 +84,7 @@ impl Worker {
         tool.args(args)
     }
 
-    fn fill(&self) -> Result<usize> {
+    fn fill(&mut self) -> Result<()> {
         let bytes = BYTES.to_string();
         self.cairn(&["volume", "create", VOLUME, "--size", &bytes, "--replicas", "1"])
             .ok()?;
@@ -117,7 +97,7 @@ impl Worker {
             .iter()
             .position(|name| name == node)
             .context("a replica nowhere")?;
-        *self.target.lock().unwrap_or_else(PoisonError::into_inner) = Some(engine);
+        self.target = Some(engine);
         let dialect = Dialect {
             structured: false,
             timeout: Duration::from_secs(10),
@@ -130,7 +110,7 @@ impl Worker {
             let reply = client.call(Command::Write, offset, WRITE_BYTES, &payload)?;
             match reply.error {
                 0 => offset = (offset + u64::from(WRITE_BYTES)) % BYTES,
-                wire::ENOSPC => return Ok(engine),
+                wire::ENOSPC => return Ok(()),
                 error => bail!("filling ended with error {error}"),
             }
         }

@@ -8,8 +8,9 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use cairn_history::content::{self, SECTOR};
+use cairn_history::register::History;
 
+use super::client::{stamped, stamps_in};
 use super::director::{Director, Process};
 use super::load::Load;
 use super::stage::{Stage, Volume};
@@ -134,13 +135,10 @@ fn compare(stage: &Arc<Stage>, cluster: &Cluster, running: &[usize], whole: &[us
                 })
             })
             .collect();
-        let results = checks.into_iter().map(|check| {
-            check
-                .join()
-                .map_err(|_| anyhow!("a check's thread panicked"))
-                .and_then(|result| result)
-        });
-        results.sum()
+        let joined = checks.into_iter().map(thread::ScopedJoinHandle::join);
+        joined
+            .map(|result| result.unwrap_or_else(|_| Err(anyhow!("a check's thread panicked"))))
+            .sum()
     })
 }
 
@@ -189,47 +187,35 @@ fn caught_up(volume: &Volume, cluster: &Cluster, engines: &[usize]) -> Result<()
     })
 }
 
+/// Works on the volume's history, and fails with the report of a violation.
+fn record<T>(volume: &Volume, work: impl FnOnce(&mut History) -> T) -> Result<T> {
+    let recorded = volume.recorder.with(work);
+    recorded.map_err(|_| anyhow!("{}", volume.recorder.violation().unwrap_or_default()))
+}
+
 fn write_first_block(stage: &Stage, volume: &Volume, engine: usize, client: &mut Client) -> Result<()> {
     let number = READER + engine as u64;
-    let violated = |_| anyhow!("{}", volume.recorder.violation().unwrap_or_default());
-    let (op, stamp) = volume
-        .recorder
-        .with(|history| {
-            let stamp = history.stamps(BLOCK_SECTORS);
-            (history.begin_write(stage.now(), number, 0..BLOCK_SECTORS, stamp), stamp)
-        })
-        .map_err(violated)?;
-    let data: Vec<u8> = (stamp..)
-        .zip(0..BLOCK_SECTORS)
-        .flat_map(|(stamp, place)| content::sector(stamp, place))
-        .collect();
-    client.write(0, &data)?;
-    volume
-        .recorder
-        .with(|history| history.acknowledge(stage.now(), op))
-        .map_err(violated)
+    let (op, stamp) = record(volume, |history| {
+        let stamp = history.stamps(BLOCK_SECTORS);
+        (history.begin_write(stage.now(), number, 0..BLOCK_SECTORS, stamp), stamp)
+    })?;
+    client.write(0, &stamped(stamp, 0..BLOCK_SECTORS))?;
+    record(volume, |history| history.acknowledge(stage.now(), op))
 }
 
 /// Reads the whole volume and checks it.
 fn read_all(stage: &Stage, volume: &Volume, engine: usize, client: &mut Client) -> Result<Vec<u8>> {
     let number = READER + engine as u64;
-    let violated = |_| anyhow!("{}", volume.recorder.violation().unwrap_or_default());
     let mut all = Vec::new();
     let mut first = 0;
     while first < volume.blocks {
         let end = (first + READ_BLOCKS).min(volume.blocks);
         let sectors = first * BLOCK_SECTORS..end * BLOCK_SECTORS;
-        let began = volume
-            .recorder
-            .with(|history| history.begin_read(stage.now(), sectors.clone()));
-        let op = began.map_err(violated)?;
+        let op = record(volume, |history| history.begin_read(stage.now(), sectors.clone()))?;
         let data = client.read(first * BLOCK_BYTES, u32::try_from((end - first) * BLOCK_BYTES)?)?;
-        let checked = volume.recorder.with(|history| {
-            let places = sectors.clone().zip(data.chunks(SECTOR));
-            let values: Vec<u64> = places.map(|(place, sector)| content::check(sector, place)).collect();
-            history.end_read(stage.now(), op, number, &values);
-        });
-        checked.map_err(violated)?;
+        record(volume, |history| {
+            history.end_read(stage.now(), op, number, &stamps_in(&data, sectors));
+        })?;
         all.extend(data);
         first = end;
     }

@@ -44,7 +44,7 @@ impl Load {
     pub(super) fn finish(self) -> Result<()> {
         self.stage.drain();
         let start = Instant::now();
-        while let Some(waiting) = self.waiting() {
+        while let waiting @ 1.. = self.threads.iter().filter(|thread| !thread.is_finished()).count() {
             if start.elapsed() > LEAVE_MAX {
                 bail!("{waiting} clients have no answer to their last requests after {LEAVE_MAX:?} without a fault");
             }
@@ -57,11 +57,6 @@ impl Load {
                 .context("a client cannot work")?;
         }
         Ok(())
-    }
-
-    fn waiting(&self) -> Option<usize> {
-        let count = self.threads.iter().filter(|thread| !thread.is_finished()).count();
-        (count > 0).then_some(count)
     }
 
     /// A client that has ended before it was told to, because its thread could not work.

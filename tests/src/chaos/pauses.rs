@@ -46,7 +46,7 @@ pub fn run(binaries: &Binaries, prometheus: &Path, seed: u64, time: Duration, te
         hit.iter()
             .filter(|_| kind == 0)
             .try_for_each(|engine| engine.resume())?;
-        cluster.start_engines().and_then(|()| cluster.wait_ready())?;
+        cluster.start_ready()?;
         for name in VOLUMES {
             crate::wait::until("a volume is written", TIMEOUT, || {
                 let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), name)?;

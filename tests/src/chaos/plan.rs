@@ -207,12 +207,9 @@ pub(super) fn draw(seed: u64, length: Duration, engines: usize, volumes: usize) 
         episodes.push(hang);
     }
     while at + Duration::from_secs(2) < length {
-        let kind = match deck.pop() {
-            Some(kind) => kind,
-            None => {
-                deck = shuffled(&mut rng);
-                continue;
-            }
+        let Some(kind) = deck.pop() else {
+            deck = shuffled(&mut rng);
+            continue;
         };
         let episode = one(&mut rng, kind, at, engines, volumes);
         // Usually the next fault waits for the end of this one and a little longer; sometimes it comes on top.

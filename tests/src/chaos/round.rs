@@ -58,6 +58,7 @@ pub(super) fn run(
     let load = Load::start(&stage, seed)?;
     let mut director = Director::new(&stage, &mut cluster, &plan, seed);
     director.freezer = freezer;
+    director.figures.clone_from(figures);
     let mut told = Instant::now();
     let result = director
         .run(length, |director| {
@@ -73,16 +74,8 @@ pub(super) fn run(
             Ok(())
         })
         .and_then(|()| finale::finish(&mut director, load));
+    *figures = std::mem::take(&mut director.figures);
     figures.rounds += 1;
-    figures.rotted += director.figures.rotted;
-    figures.repaired += director.figures.repaired;
-    figures.filled += director.figures.filled;
-    figures.replicas += director.figures.replicas;
-    for (kind, of_kind) in std::mem::take(&mut director.figures.kinds) {
-        let sum = figures.kinds.entry(kind).or_default();
-        sum.injected += of_kind.injected;
-        sum.skipped += of_kind.skipped;
-    }
     figures.take(&stage, &director.windows);
     let story = tale(std::mem::take(&mut director.story), &stage);
     if result.is_err() {
@@ -151,7 +144,7 @@ fn progress(seed: u64, figures: &Figures, director: &Director<'_>) -> String {
     format!(
         "seed {seed}, {:.0} s in: {} faults, {acknowledged} writes acknowledged; before it {} rounds, {} faults, {} requests",
         director.stage.elapsed().as_secs_f64(),
-        director.figures.faults(),
+        director.figures.faults() - figures.faults(),
         figures.rounds,
         figures.faults(),
         figures.requests()

@@ -1,22 +1,12 @@
 //! What the director and all clients of a round share.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use super::recorder::Recorder;
 use crate::nbd::Address;
 use crate::net::Fabric;
-
-/// How far a round has come.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
-pub(super) enum Phase {
-    /// Clients send.
-    Load,
-    /// They wait for what is in flight, then leave.
-    Drain,
-}
 
 /// The engines as clients see them, and one clock for all that is recorded.
 pub(super) struct Stage {
@@ -25,7 +15,8 @@ pub(super) struct Stage {
     pub(super) volumes: Vec<Volume>,
     /// How often each engine has been started: a connection belongs to one process, and so to one life.
     lives: Vec<AtomicU64>,
-    phase: AtomicU8,
+    /// Clients wait for what is in flight, then leave.
+    draining: AtomicBool,
     /// Some payload on a disk was corrupted. It is repaired from a peer before anybody sees it; while no peer that has it can
     /// be reached, reads of it may fail, though never lie.
     pub(super) has_rot: AtomicBool,
@@ -53,7 +44,7 @@ impl Stage {
             fabric,
             gateways,
             volumes,
-            phase: AtomicU8::new(Phase::Load as u8),
+            draining: AtomicBool::new(false),
             has_rot: AtomicBool::new(false),
             clock: Instant::now(),
         }
@@ -81,11 +72,11 @@ impl Stage {
     }
 
     pub(super) fn is_draining(&self) -> bool {
-        self.phase.load(Ordering::SeqCst) >= Phase::Drain as u8
+        self.draining.load(Ordering::SeqCst)
     }
 
     pub(super) fn drain(&self) {
-        self.phase.store(Phase::Drain as u8, Ordering::SeqCst);
+        self.draining.store(true, Ordering::SeqCst);
     }
 
     /// The first thing that was found to be wrong.
