@@ -2,7 +2,7 @@
 
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -127,31 +127,17 @@ impl Browser {
         let screen: Value = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600});
         let colours: Value =
             json!({"features": [{"name": "prefers-color-scheme", "value": if is_dark { "dark" } else { "light" }}]});
-        self.call(
-            "/goog/cdp/execute",
-            &json!({"cmd": "Emulation.setDeviceMetricsOverride", "params": screen}),
-        )?;
-        self.call(
-            "/goog/cdp/execute",
-            &json!({"cmd": "Emulation.setEmulatedMedia", "params": colours}),
-        )
-        .map(drop)
+        self.devtools("Emulation.setDeviceMetricsOverride", &screen)?;
+        self.devtools("Emulation.setEmulatedMedia", &colours).map(drop)
     }
 
     /// What the console has got since the last call: failed requests, errors of scripts, breaches of the security policy.
     pub fn console(&self) -> Result<Vec<String>> {
         let lines: Vec<Value> = serde_json::from_value(self.call("/se/log", &json!({"type": "browser"}))?)?;
         // Chromium's own start page complains when the machine has no network.
-        let is_of_a_page = |line: &&Value| {
-            !line["message"]
-                .as_str()
-                .is_some_and(|text| text.starts_with("chrome://"))
-        };
-        Ok(lines
-            .iter()
-            .filter(is_of_a_page)
-            .map(|line| line["message"].to_string())
-            .collect())
+        let messages = lines.iter().map(|line| &line["message"]);
+        let of_pages = messages.filter(|message| !message.as_str().is_some_and(|text| text.starts_with("chrome://")));
+        Ok(of_pages.map(Value::to_string).collect())
     }
 
     /// Writes the whole page as a PNG.
@@ -159,20 +145,15 @@ impl Browser {
         let clip: Value =
             self.run("return {x: 0, y: 0, scale: 1, width: innerWidth, height: document.body.offsetHeight}")?;
         let params: Value = json!({"captureBeyondViewport": true, "clip": clip});
-        let taken: Value = self.call(
-            "/goog/cdp/execute",
-            &json!({"cmd": "Page.captureScreenshot", "params": params}),
-        )?;
-        std::fs::write(
-            file.with_extension("txt"),
-            taken["data"].as_str().context("no picture")?,
-        )?;
-        Tool::new("sh")
-            .args(["-c", r#"base64 -d "$0" >"$1" && rm "$0""#])
-            .arg(file.with_extension("txt"))
-            .arg(file)
-            .ok()
-            .map(drop)
+        let taken: Value = self.devtools("Page.captureScreenshot", &params)?;
+        let encoded: PathBuf = file.with_extension("txt");
+        std::fs::write(&encoded, taken["data"].as_str().context("no picture")?)?;
+        let decode = Tool::new("sh").args(["-c", r#"base64 -d "$0" >"$1" && rm "$0""#]);
+        decode.arg(encoded).arg(file).ok().map(drop)
+    }
+
+    fn devtools(&self, command: &str, params: &Value) -> Result<Value> {
+        self.call("/goog/cdp/execute", &json!({"cmd": command, "params": params}))
     }
 
     fn call(&self, path: &str, body: &Value) -> Result<Value> {

@@ -66,10 +66,7 @@ pub(super) fn parse(page: &str) -> Result<Vec<Step>> {
 
 fn file(text: String) -> Option<File> {
     let name: &str = text.lines().next()?.strip_prefix("# ")?;
-    let name: String = name
-        .split_once('.')
-        .filter(|(_, end)| *end == "yaml")
-        .map(|_| name.to_owned())?;
+    let name: String = (name.split_once('.')?.1 == "yaml").then(|| name.to_owned())?;
     Some(File { name, text })
 }
 

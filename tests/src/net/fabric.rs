@@ -36,17 +36,11 @@ impl Fabric {
             engines: (0..engines).map(|_| Namespace::new()).collect::<Result<_>>()?,
             weather: Mutex::default(),
         };
-        let ip = |words: &[&str]| fabric.hub.tool(system("ip")).args(words).ok();
-        ip(&["link", "set", "lo", "up"])?;
-        ip(&["link", "add", "bridge", "type", "bridge"]).context("this system makes no bridges")?;
-        ip(&[
-            "address",
-            "add",
-            &format!("{}/24", Ipv4Addr::from(CLIENTS)),
-            "dev",
-            "bridge",
-        ])?;
-        ip(&["link", "set", "bridge", "up"])?;
+        let ip = |line: &str| fabric.run_at(End::Clients, "ip", line);
+        ip("link set lo up")?;
+        ip("link add bridge type bridge").context("this system makes no bridges")?;
+        ip(&format!("address add {}/24 dev bridge", Ipv4Addr::from(CLIENTS)))?;
+        ip("link set bridge up")?;
         for index in 0..engines {
             fabric.plug_in(index)?;
         }
@@ -55,29 +49,24 @@ impl Fabric {
     }
 
     fn plug_in(&self, index: usize) -> Result<()> {
-        let port = format!("port{index}");
         let there = self.namespace(index).display().to_string();
-        let hub = |words: &[&str]| self.hub.tool(system("ip")).args(words).ok();
-        hub(&[
-            "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &there,
-        ])
-        .context("this system makes no veth pairs")?;
-        hub(&["link", "set", &port, "master", "bridge"])?;
-        hub(&["link", "set", &port, "up"])?;
-        let engine = |words: &[&str]| self.engines[index].tool(system("ip")).args(words).ok();
-        engine(&["link", "set", "lo", "up"])?;
-        engine(&["address", "add", &format!("{}/24", self.address(index)), "dev", "eth0"])?;
-        engine(&["link", "set", "eth0", "up"])?;
-        Ok(())
+        let hub = |line: &str| self.run_at(End::Clients, "ip", line);
+        hub(&format!("link add port{index} type veth peer name eth0 netns {there}"))
+            .context("this system makes no veth pairs")?;
+        hub(&format!("link set port{index} master bridge"))?;
+        hub(&format!("link set port{index} up"))?;
+        self.run(index, "ip", "link set lo up")?;
+        self.run(index, "ip", &format!("address add {}/24 dev eth0", self.address(index)))?;
+        self.run(index, "ip", "link set eth0 up")
     }
 
     /// Runs a system tool in an engine's namespace.
     pub fn run(&self, engine: usize, program: &str, words: &str) -> Result<()> {
-        self.engines[engine]
-            .tool(system(program))
-            .args(words.split(' '))
-            .ok()
-            .map(drop)
+        self.run_at(End::Engine(engine), program, words)
+    }
+
+    fn run_at(&self, end: End, program: &str, words: &str) -> Result<()> {
+        self.tool_at(end, program).args(words.split(' ')).ok().map(drop)
     }
 
     /// Tries every kind of fault once, so that a system that lacks one is told before anything depends on it.
@@ -85,13 +74,11 @@ impl Fabric {
         let mut storm = Weather::default();
         storm.cut(End::Engine(0), End::Clients);
         storm.lose(End::Clients, End::Engine(0), 50);
-        storm.clogged.insert(
-            0,
-            Clog {
-                rate_kbit: 1000,
-                wait_ms: 100,
-            },
-        );
+        let clog = Clog {
+            rate_kbit: 1000,
+            wait_ms: 100,
+        };
+        storm.clogged.insert(0, clog);
         self.set(&storm)?;
         self.set(&Weather::default())
     }
@@ -155,22 +142,19 @@ impl Fabric {
     }
 
     fn clog(&self, engine: usize, was_clogged: bool, clog: Option<&Clog>) -> Result<()> {
-        let tc = |words: &[&str]| {
-            self.tool_at(End::Engine(engine), "tc")
-                .args(["qdisc"])
-                .args(words)
-                .ok()
+        let tc = |line: &str| {
+            self.run(engine, "tc", line)
                 .context("the token bucket of tc (tbf) cannot be used")
         };
         if was_clogged {
-            tc(&["del", "dev", "eth0", "root"])?;
+            tc("qdisc del dev eth0 root")?;
         }
         if let Some(clog) = clog {
             let (rate, wait) = (format!("{}kbit", clog.rate_kbit), format!("{}ms", clog.wait_ms));
             // Room for one packet that the sender has not cut up yet; without it nothing would pass at all.
-            tc(&[
-                "add", "dev", "eth0", "root", "tbf", "rate", &rate, "burst", "70kb", "latency", &wait,
-            ])?;
+            tc(&format!(
+                "qdisc add dev eth0 root tbf rate {rate} burst 70kb latency {wait}"
+            ))?;
         }
         Ok(())
     }

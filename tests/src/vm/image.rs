@@ -1,6 +1,7 @@
 //! What the virtual machine starts from: Debian's kernel, kept for the next time, and an archive of files that is rebuilt each time.
 
 use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -143,13 +144,19 @@ pub(super) fn of_unpacked(dir: &Path) -> Result<Image> {
     let [root, kernel] = ["guest", "kernel"].map(|name| dir.join(name));
     make_folders(&root)?;
     for version in fs::read_dir(kernel.join("lib/modules"))? {
-        Tool::new(system("depmod"))
-            .arg("-b")
-            .arg(&kernel)
-            .arg(version?.file_name())
-            .ok()?;
+        depmod(&kernel, &version?.file_name())?;
     }
     pack(dir, &root, &kernel, &["virtio_blk", "ext4", "crc32c_generic"])
+}
+
+fn version_of(kernel: &Path) -> Result<OsString> {
+    let mut versions = fs::read_dir(kernel.join("lib/modules"))?.flatten();
+    Ok(versions.next().context("the kernel has no modules")?.file_name())
+}
+
+fn depmod(kernel: &Path, version: &OsStr) -> Result<()> {
+    let depmod = Tool::new(system("depmod")).arg("-b").arg(kernel);
+    depmod.arg(version).ok().map(drop)
 }
 
 fn make_folders(root: &Path) -> Result<()> {
@@ -217,8 +224,7 @@ fn place_of(library: &Path) -> Result<PathBuf> {
 
 /// Copies the modules, unpacked, and writes down in which order they are loaded.
 fn add_modules(root: &Path, kernel: &Path, more: &[&str]) -> Result<()> {
-    let versions = fs::read_dir(kernel.join("lib/modules"))?.flatten();
-    let version = versions.map(|entry| entry.file_name()).next().context("no modules")?;
+    let version: OsString = version_of(kernel)?;
     let (mut order, mut seen) = (Vec::new(), BTreeSet::new());
     for module in MODULES.iter().chain(more) {
         let told = Tool::new(system("modprobe"))
@@ -231,16 +237,12 @@ fn add_modules(root: &Path, kernel: &Path, more: &[&str]) -> Result<()> {
             .lines()
             .filter_map(|line| line.strip_prefix("insmod ")?.split_whitespace().next());
         for file in files.filter(|file| seen.insert((*file).to_owned())) {
-            let name = Path::new(file).file_stem().context("no module")?.to_owned();
-            let (name, unpack) = if file.ends_with(".xz") {
-                (name, "xz -dc \"$0\" >\"$1\"")
-            } else {
-                (
-                    Path::new(file).file_name().context("no module")?.to_owned(),
-                    "cat \"$0\" >\"$1\"",
-                )
+            let (name, unpack) = match file.strip_suffix(".xz") {
+                Some(name) => (name, "xz -dc \"$0\" >\"$1\""),
+                None => (file, "cat \"$0\" >\"$1\""),
             };
-            let place = root.join("modules").join(&name);
+            let name: &OsStr = Path::new(name).file_name().context("no module")?;
+            let place = root.join("modules").join(name);
             Tool::new("sh").args(["-c", unpack, file]).arg(place).ok()?;
             order.push(name.to_string_lossy().into_owned());
         }
@@ -275,16 +277,8 @@ fn kernel(which: Kernel) -> Result<PathBuf> {
     let archive = archive.filter(|path| path.extension().is_some_and(|end| end == "deb"));
     let archive = archive.last().context("apt-get has downloaded nothing")?;
     Tool::new("dpkg").arg("-x").arg(archive).arg(&unpacked).ok()?;
-    let versions = fs::read_dir(unpacked.join("lib/modules"))?.flatten();
-    let version = versions
-        .map(|entry| entry.file_name())
-        .next()
-        .context("the kernel has no modules")?;
-    Tool::new(system("depmod"))
-        .arg("-b")
-        .arg(&unpacked)
-        .arg(&version)
-        .ok()?;
+    let version: OsString = version_of(&unpacked)?;
+    depmod(&unpacked, &version)?;
     fs::create_dir_all(&cache)?;
     let place = cache.join(version);
     // Another test may have been faster.

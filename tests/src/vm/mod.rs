@@ -12,12 +12,12 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::{ports, wait};
+use crate::{Running, ports, wait};
 
 /// This machine, as the guest sees it.
 pub const HOST: &str = "10.0.2.2";
@@ -62,7 +62,7 @@ pub struct Extras<'a> {
 /// The machine, while it runs.
 #[derive(Debug)]
 pub struct Machine {
-    child: Child,
+    child: Running,
     console: PathBuf,
     /// Ports of the guest, and those of this machine that lead there.
     forwards: Vec<(u16, u16)>,
@@ -112,26 +112,12 @@ impl Machine {
         }
         let memory = std::env::var(MEMORY_MIB).unwrap_or_else(|_| "1024".to_owned());
         let mut command = Command::new("setpriv");
-        command
-            .args(["--pdeathsig", "KILL", "--"])
-            .args(qemu.first())
-            .args(["-accel", "tcg,thread=multi"]);
-        command.args([
-            "-smp",
-            "2",
-            "-m",
-            &memory,
-            "-nographic",
-            "-nodefaults",
-            "-no-reboot",
-            "-serial",
-        ]);
-        command.arg(format!("file:{}", console.display()));
-        command
-            .arg("-kernel")
-            .arg(&image.kernel)
-            .arg("-initrd")
-            .arg(&image.files);
+        command.args(["--pdeathsig", "KILL", "--"]).args(qemu.first());
+        command.args(["-accel", "tcg,thread=multi", "-smp", "2", "-m", &memory]);
+        command.args(["-nographic", "-nodefaults", "-no-reboot"]);
+        command.args(["-serial", &format!("file:{}", console.display())]);
+        command.arg("-kernel").arg(&image.kernel);
+        command.arg("-initrd").arg(&image.files);
         command.args(["-netdev", &network]);
         command.args(["-device", "virtio-net-pci,netdev=n,romfile="]);
         let monitor: u16 = ports::free()?;
@@ -140,7 +126,7 @@ impl Machine {
         let log = File::create(dir.join("qemu.log"))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         Ok(Self {
-            child: command.spawn().context("cannot run QEMU")?,
+            child: Running(command.spawn().context("cannot run QEMU")?),
             console,
             forwards,
             command,
@@ -157,7 +143,7 @@ impl Machine {
                 return Ok(machine);
             }
             eprintln!("the virtual machine has ended while booting: {}", machine.console());
-            machine.child = machine.command.spawn().context("cannot run QEMU")?;
+            machine.child = Running(machine.command.spawn().context("cannot run QEMU")?);
         }
         ensure!(machine.comes_up()?, "QEMU has ended: {}", machine.console());
         Ok(machine)
@@ -166,7 +152,7 @@ impl Machine {
     /// Waits until the guest answers, or QEMU has ended.
     fn comes_up(&mut self) -> Result<bool> {
         wait::until("the virtual machine is up", START_LIMIT, || {
-            match self.child.try_wait()? {
+            match self.child.0.try_wait()? {
                 Some(_) => Ok(false),
                 None => self.run("true").map(|_| true),
             }
@@ -211,13 +197,5 @@ impl Machine {
         let text = String::from_utf8_lossy(&text).into_owned();
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(40)..].join("\n")
-    }
-}
-
-impl Drop for Machine {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
