@@ -14,6 +14,7 @@ pub mod config;
 pub mod controller;
 pub mod debian;
 pub mod engine;
+pub mod files;
 pub mod fio;
 pub mod forge;
 pub mod freezer;

@@ -2,31 +2,15 @@
 
 use std::collections::HashMap;
 use std::fs;
-use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::{ClusterOptions, Controller, Node, keys};
+use cairn_tests::{ClusterOptions, Controller, Node, files, keys};
 
 use crate::pod::{Pod, write};
 use crate::sidecar;
 
 const VOLUME: &str = "secret-volume";
 const SECRET: &str = "what-only-the-storage-class-knows";
-
-/// Every log below a folder.
-fn logs(dir: &Path) -> Result<Vec<PathBuf>> {
-    let mut all = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if entry.file_type()?.is_dir() {
-            all.extend(logs(&entry.path())?);
-        } else if name.contains("log") || name.contains("audit") {
-            all.push(entry.path());
-        }
-    }
-    Ok(all)
-}
 
 /// Makes a volume as the provisioner does.
 pub(crate) fn create(controller: &Controller, pod: &Pod<'_>, name: &str, class: &[(&str, &str)]) -> Result<()> {
@@ -65,7 +49,11 @@ fn no_log_has_a_key_or_a_secret() -> Result<()> {
         let key = fs::read_to_string(credentials.folder.join("key.pem"))?;
         wanted.push(key.lines().nth(1).context("a key has lines")?.as_bytes().to_vec());
     }
-    let logs = logs(&dir)?;
+    let mut logs = files::below(&dir)?;
+    logs.retain(|path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.contains("log") || name.contains("audit")
+    });
     let (mut bytes, mut named) = (0, 0);
     for path in &logs {
         let log = fs::read(path)?;

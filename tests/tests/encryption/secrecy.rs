@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -11,7 +10,7 @@ use cairn_history::bulk::{count, is_zero};
 use cairn_tests::cluster::alone;
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::net::Relay;
-use cairn_tests::{Cluster, ClusterOptions, keys, wait};
+use cairn_tests::{Cluster, ClusterOptions, files, keys, wait};
 
 const VOLUME_BYTES: u64 = 32 << 20;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,20 +25,6 @@ fn text(volume: &str, length: usize) -> Vec<u8> {
     let mark = String::from_utf8_lossy(&mark(volume)).into_owned();
     let sentences = (0..).flat_map(|number: u32| format!("{mark}sentence {number}; ").into_bytes());
     sentences.take(length).collect()
-}
-
-/// Every file below a directory.
-fn files(dir: &Path) -> Result<Vec<PathBuf>> {
-    let mut all = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        match entry.file_type()? {
-            kind if kind.is_dir() => all.extend(files(&entry.path())?),
-            kind if kind.is_file() => all.push(entry.path()),
-            _ => {}
-        }
-    }
-    Ok(all)
 }
 
 /// Writes of all shapes: long and aligned, parts of blocks, across blocks, over a trimmed range; and what must be there then.
@@ -112,7 +97,7 @@ fn what_is_written_to_an_encrypted_volume_is_on_no_disk_and_on_no_wire() -> Resu
         engine.terminate(TIMEOUT)?;
     }
     let mut public_files = 0;
-    for path in files(cluster.dir())? {
+    for path in files::below(cluster.dir())? {
         let bytes = fs::read(&path)?;
         let hidden = count(&bytes, &mark("hidden"));
         ensure!(hidden == 0, "{} has the hidden text {hidden} times", path.display());

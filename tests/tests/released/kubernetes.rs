@@ -5,17 +5,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
+use cairn_tests::files;
 use serde_json::Value;
 
 /// The text of all files below a path, without their tests.
 fn sources(path: &Path) -> Result<String> {
-    if path.is_dir() {
-        return fs::read_dir(path)?.map(|entry| sources(&entry?.path())).collect();
+    let mut code = String::new();
+    for file in files::below(path)? {
+        code.extend(fs::read_to_string(file)?.split("#[cfg(test)]\nmod tests {").next());
     }
-    Ok(fs::read_to_string(path)?
-        .split("#[cfg(test)]\nmod tests {")
-        .take(1)
-        .collect())
+    Ok(code)
 }
 
 /// The string literals that follow a mark.
