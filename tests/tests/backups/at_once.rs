@@ -51,8 +51,6 @@ fn clients_do_not_wait_for_the_copy() -> Result<()> {
 
         json(cluster, "collect s3")?;
         ensure!(files(&server.file("bucket/packs")).is_empty() && read(cluster, "new")? == data);
-        cluster
-            .json(&["snapshot", "create", "new", "--name", "whole"])
-            .map(drop)
+        cluster.typed("snapshot create new --name whole").map(drop)
     })
 }

@@ -95,7 +95,7 @@ fn a_failback_sends_the_difference_and_a_new_size() -> Result<()> {
             .exits_with(6, &["The copy is of", " old.", "--yes"])?;
         ensure!(west.cluster.volume("data").is_err(), "the refusal has applied a round");
         west.ok("promote s3/shop --force --yes")?;
-        west.cluster.json(&["volume", "resize", "data", "--size", "16MiB"])?;
+        west.cluster.typed("volume resize data --size 16MiB")?;
         let (common, last, before): (u64, u64, u64) = (west.last()?, west.load(300)?.stop(), stored_bytes(server));
         west.ok("demote s3/shop --force")?;
         let back: f64 = (stored_bytes(server) - before) as f64 / ((last - common) * 8192) as f64;
@@ -162,7 +162,7 @@ fn nobody_uses_a_standby_until_it_is_released() -> Result<()> {
         west.copy("run s3/shop --once").exits_with(7, &says)?;
         west.copy("run s3/shop --once").exits_with(6, &says[..2])?;
         ensure!(read(west.cluster, "wal")? == foreign);
-        west.cluster.json(&["volume", "delete", "wal", "--force", "--now"])?;
+        west.cluster.typed("volume delete wal --force --now")?;
         west.round()?;
         east.copy("create s3/other data").exits_with(4, &["part of a copy"])?;
         west.copy("demote s3/shop").exits_with(4, &["not the primary"])?;
@@ -184,12 +184,11 @@ fn nobody_uses_a_standby_until_it_is_released() -> Result<()> {
             west.cluster.command(words).exits_with(1, &["its copy"])?;
         }
         west.cluster
-            .cairn()
-            .args(["volume", "delete", "data"])
+            .command("volume delete data")
             .exits_with(6, &["its copy"])?;
         east.ok("delete s3/shop")?;
         json(east.cluster, "collect s3")?;
-        let snapshots: Value = east.cluster.json(&["snapshot", "list"])?;
+        let snapshots: Value = east.cluster.typed("snapshot list")?;
         ensure!(
             listed(east.cluster, "s3")?.is_empty() && stored_bytes(server) < MIB && snapshots["snapshots"][0].is_null()
         );
@@ -206,8 +205,8 @@ fn an_undeleted_standby_has_its_last_round() -> Result<()> {
         let complete: u64 = east.load(10)?.stop();
         east.round()?;
         west.round()?;
-        west.cluster.json(&["volume", "delete", "wal", "--force"])?;
-        west.cluster.json(&["volume", "undelete", "wal"])?;
+        west.cluster.typed("volume delete wal --force")?;
+        west.cluster.typed("volume undelete wal")?;
         west.ok("release data wal --yes")?;
         ensure!(west.last()? == complete);
         Ok(())
@@ -221,7 +220,7 @@ pub(crate) fn export(standby: &mut Site<'_>, words: &str) -> Result<Ran> {
         &standby.cluster.engines[0].config.disks[0],
         standby.cluster.dir().join("image"),
     );
-    let export: Tool = standby.cluster.cairn().args(["disk", "export"]).arg(disk).arg(words);
+    let export: Tool = standby.cluster.command("disk export").arg(disk).arg(words);
     if image.exists() {
         std::fs::remove_file(&image)?;
     }

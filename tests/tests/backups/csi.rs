@@ -279,7 +279,7 @@ fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
     let cluster: &Cluster = &keys::cluster(&ClusterOptions::default(), |_| Ok(()))?;
     keys::create_encrypted(cluster, "secret", 16 * MIB)?;
     Client::connect(&cluster.engines[0].nbd_unix(), "secret")?.write(MIB, &[7; 8192])?;
-    cluster.json(&["volume", "set", "secret", "--label", "team=red"])?;
+    cluster.typed("volume set secret --label team=red")?;
     let (_controller, runtime, client) = connect(cluster)?;
     wait::until("the backup is ready", TIMEOUT, || {
         let made = runtime
@@ -314,7 +314,7 @@ fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
     wait::until_true("the damage is noted", TIMEOUT, || {
         Ok(restore("broken") == Code::InvalidArgument)
     })?;
-    cluster.json(&["volume", "delete", "broken", "--force", "--now"])?;
+    cluster.typed("volume delete broken --force --now")?;
     await_no_hold(cluster)?;
     let delete = csi::DeleteSnapshotRequest {
         snapshot_id: HANDLE.to_owned(),

@@ -18,7 +18,7 @@ const FAILED: &str = "cairn.storage/failed-";
 
 /// The values of those labels of the volume `data` whose keys begin with `prefix`.
 fn labels(cluster: &Cluster, prefix: &str) -> Result<Vec<String>> {
-    let volume: Value = cluster.json(&["volume", "show", "data"])?;
+    let volume: Value = cluster.typed("volume show data")?;
     let all: Option<BTreeMap<String, String>> = serde_json::from_value(volume["labels"].clone())?;
     let chosen = all.into_iter().flatten().filter(|(key, _)| key.starts_with(prefix));
     Ok(chosen.map(|(_, value)| value).collect())
@@ -45,7 +45,7 @@ fn the_last_free_label_goes_to_a_failure() -> Result<()> {
         ensure!(labels(cluster, LAST)?.len() == 1);
         for night in 0..3 {
             fail(cluster, "usb", &format!("data --name night-{night}"))?;
-            let all: Value = cluster.json(&["snapshot", "list", "data"])?;
+            let all: Value = cluster.typed("snapshot list data")?;
             ensure!(all["snapshots"].as_array().map(Vec::len) == Some(2), "{all}");
             ensure!(labels(cluster, FAILED)?.len() == 1);
         }

@@ -163,14 +163,9 @@ fn release_keeps_its_writes(primary: &Site<'_>) -> Result<()> {
 
 fn await_fences(cluster: &Cluster) -> Result<()> {
     ["data", "wal"].into_iter().try_for_each(|name| {
-        wait::until("all replicas have the fence", TIMEOUT * 2, || {
-            let volume: Value = cluster.volume(name)?;
+        cluster.await_volume(name, TIMEOUT * 2, |volume| {
             let mut replicas = volume["replicas"].as_array().into_iter().flatten();
-            ensure!(
-                volume["attached_to"].is_string() && replicas.all(|own| own["lag"] == 0),
-                "{volume}"
-            );
-            Ok(())
+            volume["attached_to"].is_string() && replicas.all(|own| own["lag"] == 0)
         })
     })
 }

@@ -263,7 +263,7 @@ fn a_repeated_creation_makes_only_the_limit_that_it_names_explicit() -> Result<(
             limits["iops_follows_default"].is_null() && limits["bandwidth_follows_default"] == true,
             "{limits}"
         );
-        let shown: String = cluster.cairn().args(["volume", "show", "v"]).ok()?.stdout;
+        let shown: String = cluster.command("volume show v").ok()?.stdout;
         ensure!(
             shown.contains("500 IOPS, 2 MiB/s (tenant's default), bursts"),
             "{shown}"

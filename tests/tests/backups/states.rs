@@ -40,7 +40,7 @@ fn nothing_is_made_of_half_a_round() -> Result<()> {
         ] {
             // Each is retried until its timeout. On a slow machine that can end before the first answer.
             wait::until(words, TIMEOUT, || {
-                let command: Tool = west.cluster.cairn().args(["--timeout", "2s"]);
+                let command: Tool = west.cluster.command("--timeout 2s");
                 command
                     .args(words.split(' '))
                     .exits_with(5, &["in the middle of a round"])

@@ -42,7 +42,7 @@ fn format_1_restores_and_goes_on() -> Result<()> {
                 == json(cluster, "verify old/data")?["digest"]
         );
         json(cluster, "delete old/data --force")?;
-        cluster.json(&["volume", "delete", "copy"])?;
+        cluster.typed("volume delete copy")?;
         json(cluster, "restore old/copy copy")?;
         ensure!(read(cluster, "copy")? == expected);
         Ok(())

@@ -11,7 +11,6 @@ use cairn_tests::cluster::{alone, scratch_dir, with_fresh};
 use cairn_tests::command::{Ran, system};
 use cairn_tests::nbd::Client;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, Tool, wait};
-use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const BLOCK: usize = 4096;
@@ -41,11 +40,9 @@ fn replicas_of(cluster: &Cluster, volume: &str) -> Result<Vec<u64>> {
 fn write_and_checkpoint(cluster: &Cluster, engine: &Engine) -> Result<()> {
     Client::connect(&engine.nbd_tcp(), "v")?.write(0, &[1; BLOCK])?;
     // The other two replicas may have acknowledged it.
-    wait::until("every replica has the block", TIMEOUT, || {
-        let shown: Value = cluster.volume("v")?;
-        let replicas: &Vec<Value> = shown["replicas"].as_array().context("no replicas")?;
-        ensure!(replicas.iter().all(|replica| replica["lag"] == 0), "{shown}");
-        Ok(())
+    cluster.await_volume("v", TIMEOUT, |shown| {
+        let replicas = shown["replicas"].as_array();
+        replicas.is_some_and(|all| all.iter().all(|replica| replica["lag"] == 0))
     })?;
     let checkpoints = || engine.metric("cairn_checkpoints_total");
     let before: f64 = checkpoints()?;

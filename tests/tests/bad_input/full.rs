@@ -77,7 +77,7 @@ fn by_default_a_write_to_a_full_disk_outlasts_the_deletion_of_another_volume() -
             match new.receive_within(Duration::from_secs(5))? {
                 Some(reply) => ensure!(reply.error == 0, "MiB {mib} has failed without waiting"),
                 None => {
-                    cluster.json(&["volume", "delete", "old", "--now", "--force"])?;
+                    cluster.typed("volume delete old --now --force")?;
                     ensure!(
                         new.receive()?.error == 0,
                         "MiB {mib} has failed although space was freed"

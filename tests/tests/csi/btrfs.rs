@@ -67,7 +67,7 @@ fn it_compresses_grows_and_mounts_beside_its_clones() -> Result<()> {
                 .is_ok_and(|taken| taken.to_string().contains(r#""frozen":true"#))
         };
         ensure!((0..30).any(is_frozen), "no snapshot is frozen");
-        cluster.json(&["volume", "resize", "data", "--size", "320MiB"])?;
+        cluster.typed("volume resize data --size 320MiB")?;
         pod.expand()?;
         ensure!(pod.usage()?.0 == 320 << 20, "it has {:?}", pod.usage());
         let (source, source_id): (PathBuf, Vec<u8>) = (pod.path(), stored_id(cluster, "data")?);

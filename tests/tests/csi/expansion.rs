@@ -76,7 +76,7 @@ fn an_expanded_xfs_has_its_size_in_the_superblock_whatever_its_label() -> Result
         let relabel = Tool::new(system("xfs_io")).args(["-c", &format!("label -s {LABEL}")]);
         relabel.arg(pod.path()).ok()?;
         pod.stop()?;
-        cluster.json(&["volume", "resize", "data", "--size", "512MiB"])?;
+        cluster.typed("volume resize data --size 512MiB")?;
         pod.start()?;
         let superblock = Client::connect(&cluster.engines[0].nbd_unix(), "data,access=read")?.read(0, 4096)?;
         // `sb_dblocks` and `sb_fname`.

@@ -161,9 +161,9 @@ fn snapshots_with_kills(cluster: &mut Cluster, node: &mut Node, wanted: u64) -> 
 fn frozen_snapshots_need_no_journal_replay_whatever_is_killed() -> Result<()> {
     let wanted: u64 = std::env::var("CAIRN_FREEZES").map_or(Ok(8), |count| count.parse())?;
     with_pod("ext4", 32 << 20, |cluster, pod| {
-        cluster.json(&["snapshot", "create", "data", "--name", "plain", "--no-freeze"])?;
+        cluster.typed("snapshot create data --name plain --no-freeze")?;
         ensure!(!is_frozen(cluster, "plain")? && needs_replay(cluster, "plain")?);
-        cluster.json(&["snapshot", "create", "data", "--name", "plain", "--keep-existing"])?;
+        cluster.typed("snapshot create data --name plain --keep-existing")?;
         ensure!(!is_frozen(cluster, "plain")?, "a repeated request has marked it");
         let (path, stop): (PathBuf, AtomicBool) = (pod.path(), AtomicBool::new(false));
         thread::scope(|scope| {
@@ -217,7 +217,7 @@ fn no_filesystem_stays_frozen_without_its_driver_or_freezer() -> Result<()> {
             wait_thawed(&pod.path())?;
         }
         fsfreeze("--freeze", &pod.path())?;
-        cluster.json(&["snapshot", "create", "data", "--name", "own"])?;
+        cluster.typed("snapshot create data --name own")?;
         fsfreeze("--unfreeze", &pod.path()).context("the user's own freeze was ended")
     })
 }

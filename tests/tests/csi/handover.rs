@@ -42,7 +42,7 @@ fn a_fenced_node_fails_at_once_and_changes_nothing() -> Result<()> {
         let next = Pod::new(&mut second, "taken", "ext4")?;
         first.start()?;
         write(&first.path().join("record"), b"first")?;
-        cluster.cairn().args(["volume", "detach", "taken", "--force"]).ok()?;
+        cluster.command("volume detach taken --force").ok()?;
         let start = Instant::now();
         let late = write(&first.path().join("record"), b"late")
             .err()

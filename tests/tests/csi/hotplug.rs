@@ -46,7 +46,7 @@ fn an_open_device_outlives_its_pod_until_it_is_closed_or_fenced() -> Result<()> 
             refusal.contains("cairn volume detach disk --client node-1"),
             "{refusal}"
         );
-        cluster.json(&["volume", "detach", "disk", "--client", "node-1"])?;
+        cluster.typed("volume detach disk --client node-1")?;
         pod.stop()?;
         ensure!(write(&guest, 3).is_err(), "a fenced device was written");
         Ok(())

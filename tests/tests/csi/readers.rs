@@ -24,7 +24,7 @@ fn two_nodes_read_a_copy_whose_journal_was_not_written_back_and_nobody_writes() 
             writer.start()?;
             write(&writer.path().join("file"), b"everything")?;
             // As it is, in use.
-            cluster.json(&["volume", "clone", "data", "copy"])?;
+            cluster.typed("volume clone data copy")?;
             writer.stop()?;
         }
         let mut pods = Vec::new();
@@ -38,7 +38,7 @@ fn two_nodes_read_a_copy_whose_journal_was_not_written_back_and_nobody_writes() 
             ensure!(fs::read(pod.path().join("file"))? == b"everything", "another content");
             ensure!(fs::write(pod.path().join("file"), "x").is_err(), "a reader has written");
         }
-        let attach = || cluster.cairn().args(["volume", "attach", "copy", "--client", "writer"]);
+        let attach = || cluster.command("volume attach copy --client writer");
         for pod in &pods {
             let refusal = attach().run()?.text();
             ensure!(refusal.contains("is mounted read-only on"), "{refusal}");
@@ -49,17 +49,17 @@ fn two_nodes_read_a_copy_whose_journal_was_not_written_back_and_nobody_writes() 
         stalls::ok(attach)?;
         let refusal = format!("{:#}", pods[0].start().err().context("it is mounted beside a writer")?);
         ensure!(refusal.contains("is attached for writing"), "{refusal}");
-        cluster.json(&["volume", "detach", "copy", "--force"])?;
+        cluster.typed("volume detach copy --force")?;
         pods[0].start()?;
         pods[1].start()?;
-        cluster.json(&["volume", "detach", "copy", "--client", "node-1"])?;
+        cluster.typed("volume detach copy --client node-1")?;
         pods[0].start()?;
         pods[1].stop()?;
         let refusal = attach().run()?.text();
         ensure!(refusal.contains("is mounted read-only on"), "staged again: {refusal}");
         let mut reader = Client::connect(&cluster.engines[0].nbd_unix(), "copy,access=read")?;
         reader.read(0, 4096)?;
-        cluster.json(&["volume", "detach", "copy", "--force"])?;
+        cluster.typed("volume detach copy --force")?;
         ensure!(reader.read(0, 4096).is_err(), "a detached reader goes on");
         pods[0].stop()
     })
@@ -69,7 +69,7 @@ fn two_nodes_read_a_copy_whose_journal_was_not_written_back_and_nobody_writes() 
 fn a_reader_s_device_outlasts_its_engine_and_not_a_revert() -> Result<()> {
     crate::pod::with_node(|cluster, node| {
         cluster.create_volume("data", 16 * MIB)?;
-        cluster.json(&["snapshot", "create", "data", "--name", "s"])?;
+        cluster.typed("snapshot create data --name s")?;
         let mut pod = Pod::new(node, "data", "")?;
         pod.mode = Mode::MultiNodeReaderOnly;
         pod.start()?;
@@ -79,7 +79,7 @@ fn a_reader_s_device_outlasts_its_engine_and_not_a_revert() -> Result<()> {
         cluster.engines[0].kill()?;
         cluster.start_engines()?;
         read(6)?;
-        cluster.json(&["volume", "revert", "data", "--to", "s"])?;
+        cluster.typed("volume revert data --to s")?;
         ensure!(read(11).is_err(), "the device goes on in another history");
         drop(device);
         pod.stop()?;

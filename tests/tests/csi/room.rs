@@ -74,7 +74,7 @@ fn limits_for_each_gib_follow_growth_until_a_user_names_one() -> Result<()> {
         let class = [("iopsPerGiB", "100"), ("iops", "250"), ("bandwidthPerGiB", "1MiB")];
         let device = sidecar::block_device(access_mode::Mode::SingleNodeWriter);
         runtime.block_on(client.create_volume(sidecar::volume("data", 1 << 30, device, &class)))?;
-        cluster.json(&["volume", "set", "data", "--tenant", "shop"])?;
+        cluster.typed("volume set data --tenant shop")?;
         for limit in ["--iops=200", "--capacity=6GiB"] {
             cluster.json(&["tenant", "set", "shop", "--default-iops=10", limit])?;
             let expansion = client.controller_expand_volume(growth("data", 3));
@@ -85,10 +85,10 @@ fn limits_for_each_gib_follow_growth_until_a_user_names_one() -> Result<()> {
                 volume["size_bytes"] == 1 << 30 && volume["limits"]["iops"] == 100,
                 "{volume}"
             );
-            cluster.json(&["tenant", "delete", "shop"])?;
+            cluster.typed("tenant delete shop")?;
         }
-        cluster.json(&["snapshot", "create", "data", "--name", "s"])?;
-        cluster.json(&["volume", "clone", "data@s", "clone", "--iops", "150", "--wait"])?;
+        cluster.typed("snapshot create data --name s")?;
+        cluster.typed("volume clone data@s clone --iops 150 --wait")?;
         runtime.block_on(client.controller_expand_volume(growth("clone", 2)))?;
         let limits: &serde_json::Value = &cluster.volume("clone")?["limits"];
         ensure!(
@@ -106,7 +106,7 @@ fn limits_for_each_gib_follow_growth_until_a_user_names_one() -> Result<()> {
             ensure!(limits["iops"] == iops, "with {gib} GiB it has {limits}");
             let mib: u64 = if gib == 2 { 2 } else { 7 };
             ensure!(limits["bytes_per_s"] == mib << 20, "with {gib} GiB it has {limits}");
-            cluster.json(&["volume", "limit", "data", "--bandwidth", "7MiB"])?;
+            cluster.typed("volume limit data --bandwidth 7MiB")?;
         }
         Ok(())
     })
@@ -115,8 +115,8 @@ fn limits_for_each_gib_follow_growth_until_a_user_names_one() -> Result<()> {
 #[test]
 fn an_attributes_class_that_is_refused_drops_no_replica() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
-        cluster.json(&["volume", "create", "data", "--size=8MiB", "--tenant=shop"])?;
-        cluster.json(&["tenant", "set", "shop", "--default-iops=10", "--iops=200"])?;
+        cluster.typed("volume create data --size=8MiB --tenant=shop")?;
+        cluster.typed("tenant set shop --default-iops=10 --iops=200")?;
         let (_controller, runtime, mut client) = sidecar::start(cluster)?;
         for (other, is_refused) in [
             (("pool", "typo"), true),
@@ -131,7 +131,7 @@ fn an_attributes_class_that_is_refused_drops_no_replica() -> Result<()> {
                 ..Default::default()
             });
             let code: Option<tonic::Code> = runtime.block_on(change).err().map(|status| status.code());
-            let log: String = cluster.json(&["audit", "data", "--all"])?.to_string();
+            let log: String = cluster.typed("audit data --all")?.to_string();
             ensure!(
                 // On a busy machine, the accepted change may still be in progress.
                 match code {
@@ -150,7 +150,7 @@ fn an_attributes_class_that_is_refused_drops_no_replica() -> Result<()> {
 #[test]
 fn an_attributes_class_is_applied_only_when_its_replicas_are_there() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
-        cluster.json(&["volume", "create", "data", "--size=8MiB", "--replicas=1"])?;
+        cluster.typed("volume create data --size=8MiB --replicas=1")?;
         let (_controller, runtime, mut client) = sidecar::start(cluster)?;
         for count in [3_usize, 1] {
             wait::until("the class is applied", Duration::from_secs(120), || {

@@ -67,7 +67,7 @@ fn small_sectors_are_written_at_once_and_copies_keep_them() -> Result<()> {
             ensure!(write_at_once(&pod.path()).is_ok() == asked.is_some(), "{name}");
             pod.stop()?;
         }
-        cluster.json(&["snapshot", "create", "small", "--name", "one"])?;
+        cluster.typed("snapshot create small --name one")?;
         let written: Vec<u8> = (1..=SECTORS).flat_map(|value| [value; 512]).collect();
         let (volume_id, snapshot_id) = ("small".to_owned(), "small@one".to_owned());
         for (name, source) in [
@@ -83,7 +83,7 @@ fn small_sectors_are_written_at_once_and_copies_keep_them() -> Result<()> {
             ensure!(fs::read(pod.path())?.starts_with(&written), "{name} lacks a sector");
             pod.stop()?;
         }
-        cluster.json(&["volume", "delete", "small", "--keep-snapshots"])?;
+        cluster.typed("volume delete small --keep-snapshots")?;
         let snapshot_id = "small@one".to_owned();
         let context = create("late", None, Some(Type::Snapshot(SnapshotSource { snapshot_id })))?;
         ensure!(

@@ -57,12 +57,12 @@ fn the_later_node_takes_over_and_the_earlier_one_gets_the_volume_back() -> Resul
         replace(&second, 5, 4)?;
         replace(&first, 4, 5)?;
         second.end_pod()?;
-        cluster.json(&["volume", "detach", "vm", "--client", "node-2"])?;
+        cluster.typed("volume detach vm --client node-2")?;
         second.start()?;
         first.stop()?;
         replace(&second, 5, 6)?;
         second.stop()?;
         ensure!(cluster.volume("vm")?["attached_to"].is_null());
-        cluster.json(&["volume", "delete", "vm"]).map(drop)
+        cluster.typed("volume delete vm").map(drop)
     })
 }

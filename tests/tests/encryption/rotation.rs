@@ -31,7 +31,7 @@ fn progresses(load: &Load) -> Result<()> {
 
 /// The master key's versions that volumes are under, with how many.
 fn versions(cluster: &Cluster) -> Result<Vec<(u64, u64)>> {
-    let status = cluster.json(&["key", "status"])?;
+    let status = cluster.typed("key status")?;
     let keys = status["keys"].as_array().cloned().unwrap_or_default();
     let number = |key: &Value, field: &str| key[field].as_u64().unwrap_or_default();
     Ok(keys
@@ -113,7 +113,7 @@ fn snapshots_of_deleted_volumes_are_rewrapped_with_all_others() -> Result<()> {
     let mut cluster = keys::cluster(&ClusterOptions::default(), |_| Ok(()))?;
     keys::create_encrypted(&cluster, "gone", 16 << 20)?;
     cluster.engines[0].write_once("gone", 0, &[5; 4096])?;
-    cluster.json(&["snapshot", "create", "gone", "--name", "last"])?;
+    cluster.typed("snapshot create gone --name last")?;
     cluster.ok("volume delete gone --keep-snapshots --now")?;
     keys::write(cluster.dir(), 2)?;
     rewrap_all(&cluster)?;
@@ -123,8 +123,8 @@ fn snapshots_of_deleted_volumes_are_rewrapped_with_all_others() -> Result<()> {
     let mut reader = Client::connect(&cluster.engines[1].nbd_tcp(), "gone@last")?;
     ensure!(reader.read(0, 4096)? == [5; 4096], "the snapshot shows another content");
     // Clones need no key of what they were made of: nothing is left under it when nobody can open that any more.
-    cluster.json(&["volume", "clone", "gone@last", "found"])?;
-    cluster.json(&["snapshot", "delete", "gone", "last", "--now"])?;
+    cluster.typed("volume clone gone@last found")?;
+    cluster.typed("snapshot delete gone last --now")?;
     keys::write(cluster.dir(), 3)?;
     rewrap_all(&cluster)?;
     ensure!(versions(&cluster)? == [(3, 1)], "{:?}", versions(&cluster)?);
@@ -148,7 +148,7 @@ fn a_node_is_not_drained_while_it_could_not_open_its_volume_again() -> Result<()
         })?;
     }
     cluster.ok("node drain c")?;
-    cluster.json(&["node", "return", "c"])?;
+    cluster.typed("node return c")?;
     keys::write(cluster.dir(), 1)?;
     cluster.ok("node drain a").map(drop)
 }

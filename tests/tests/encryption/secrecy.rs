@@ -88,7 +88,7 @@ fn what_is_written_to_an_encrypted_volume_is_on_no_disk_and_on_no_wire() -> Resu
     for volume in ["hidden", "public"] {
         use_volume(&cluster, volume).with_context(|| cluster.story())?;
     }
-    let told = cluster.json(&["volume", "list"])?.to_string() + &cluster.json(&["key", "status"])?.to_string();
+    let told = cluster.typed("volume list")?.to_string() + &cluster.typed("key status")?.to_string();
     ensure!(
         told.contains("aes-256-xts") && !told.contains(&keys::digits(1)),
         "{told}"
@@ -188,7 +188,7 @@ fn an_engine_with_a_key_service_locks_its_memory_unless_a_limit_applies() -> Res
     cluster.ok("volume create v --size 32MiB --replicas 1 --encrypted")?;
     cluster.engines[0].terminate(TIMEOUT)?;
     let engine = &cluster.engines[0];
-    let export = cluster.cairn().args(["disk", "export", "--config"]);
+    let export = cluster.command("disk export --config");
     let export = export.args([engine.config_path(), &engine.config.disks[0]]);
     // It waits for its reader once the pipe is full.
     let mut export = export.args(["v", "-"]).start()?;

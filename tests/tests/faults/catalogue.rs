@@ -64,8 +64,7 @@ fn the_log_is_cut_and_members_that_are_behind_wiped_or_new_get_the_state() -> Re
                 .json()
         })?;
         ensure!(volume["limits"]["iops"] == 1000, "{volume}");
-        let listed: Value =
-            stalls::ok(|| cluster.cairn_to(&[1, 2, new]).args(["tenant", "list", "-o", "json"]))?.json()?;
+        let listed: Value = stalls::ok(|| cluster.command_to(&[1, 2, new], "tenant list -o json"))?.json()?;
         ensure!(listed["tenants"][0]["limits"]["volumes"] == 1540, "{listed}");
         Ok(())
     })

@@ -170,7 +170,7 @@ fn a_salvage_does_not_change_what_a_clone_reads() -> Result<()> {
         })?;
         cluster.fails_with("volume salvage v --from c --yes", "its clone 'branch'")?;
 
-        cluster.json(&["cluster", "rebuilds", "--pause"])?;
+        cluster.typed("cluster rebuilds --pause")?;
         cluster.json(&["volume", "salvage", VOLUME, "--from", "a", "--yes"])?;
         wait::until("the missing replicas are named", TIMEOUT, || {
             cluster.fails_with("volume verify v", "only 1 of its 3 replicas")

@@ -34,7 +34,7 @@ fn fill(cluster: &Cluster, replicas: &str) -> Result<PathBuf> {
 /// Waits until the first engine's disk is listed with this symptom and so many replicas.
 pub(crate) fn await_listed(cluster: &Cluster, symptom: &str, replicas: Option<u32>) -> Result<Value> {
     wait::until("the disk is listed as failing", TIMEOUT, || {
-        let list: Value = cluster.json(&["disk", "list"])?;
+        let list: Value = cluster.typed("disk list")?;
         let mut disks = list["disks"].as_array().into_iter().flatten();
         let disk: &Value = disks.find(|disk| disk["node"] == "a").context("it is not listed")?;
         ensure!(

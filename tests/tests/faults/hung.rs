@@ -123,7 +123,7 @@ fn a_data_directory_that_hangs_is_reported_and_stops_nothing() -> Result<()> {
         cluster.engines[1].kill()?;
         cluster.start_ready()?;
         scene::in_service(cluster)?;
-        stalls::ok(|| cluster.cairn_to(&[0]).args(["volume", "create", "w", "--size", "4MiB"]))?;
+        stalls::ok(|| cluster.command_to(&[0], "volume create w --size 4MiB"))?;
         health_is(cluster, "w", "healthy")?;
         status_says(cluster, &["CatalogueUnwritten"])?;
         scene::progresses(&load)?;

@@ -18,7 +18,7 @@ const IDLE_VOLUMES: usize = 12;
 /// Waits until there are so many volumes: degraded if they have a replica on the dead node, and otherwise healthy.
 fn await_health(cluster: &Cluster, count: usize, dead: &str) -> Result<()> {
     wait::until("each volume has the health that it should", TIMEOUT * 3, || {
-        let listed: Value = cluster.json(&["volume", "list"])?;
+        let listed: Value = cluster.typed("volume list")?;
         let volumes: &Vec<Value> = listed["volumes"].as_array().context("no volumes")?;
         ensure!(volumes.len() == count, "{listed}");
         for volume in volumes {
@@ -80,7 +80,7 @@ fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
 
     (0..IDLE_VOLUMES).try_for_each(|number| cluster.create_volume(&format!("idle-{number}"), 16 << 20))?;
     let load: Load = scene::load_through_gateway(&cluster)?;
-    cluster.cairn().args(["volume", "delete", "idle-0"]).ok()?;
+    cluster.command("volume delete idle-0").ok()?;
     for victim in [0, scene::other_leader(&cluster, &load)?.max(1)] {
         let name: String = cluster.engines[victim].config.name.clone();
         await_hibernation(&cluster)?;
@@ -119,7 +119,7 @@ fn a_node_that_shares_no_group_dials_on_demand_and_follows_a_failover() -> Resul
     let mut cluster: Cluster = Cluster::start(&Binaries::for_tests()?, &options)?;
     cluster.create_volume(VOLUME, BLOCKS * 4096)?;
     scene::settled(&cluster, &[])?;
-    let nodes: Value = cluster.json(&["node", "list"])?;
+    let nodes: Value = cluster.typed("node list")?;
     let is_empty = |engine: &Engine| {
         nodes["nodes"]
             .as_array()

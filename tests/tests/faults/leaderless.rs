@@ -13,7 +13,7 @@ use crate::scene::{self, TIMEOUT};
 fn looking_needs_no_meta_leader_and_a_change_names_the_missing_members() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
         cluster.create_volume("v", 8 << 20)?;
-        cluster.json(&["snapshot", "create", "v", "--name", "s"])?;
+        cluster.typed("snapshot create v --name s")?;
         let disk: String = format!("c:{}", cluster.dir().join("added").display());
         File::create(cluster.dir().join("added"))?.set_len(256 << 20)?;
         cluster.json(&["disk", "add", &disk, "--pool", "first"])?;
@@ -22,7 +22,7 @@ fn looking_needs_no_meta_leader_and_a_change_names_the_missing_members() -> Resu
         cluster.engines[0].kill()?;
         cluster.engines[1].kill()?;
         wait::until_true("c knows of no leader", TIMEOUT, || {
-            Ok(cluster.json(&["cluster", "status"])?["meta_leader"].is_null())
+            Ok(cluster.typed("cluster status")?["meta_leader"].is_null())
         })?;
         let missing: &str = "1 of 3 members: a does not answer, b does not answer";
         for (words, expected) in [

@@ -235,7 +235,7 @@ fn a_lost_disk_is_still_reported_when_another_gets_its_device_name() -> Result<(
         std::os::unix::fs::symlink(&lost, &survivor)?;
         cluster.engines[0].start()?;
         wait::until("it is lost", TIMEOUT, || {
-            let listed: Value = cluster.json(&["disk", "list"])?;
+            let listed: Value = cluster.typed("disk list")?;
             let mut disks = listed["disks"].as_array().into_iter().flatten();
             // Its record, and so its id, goes when its node next registers.
             let is_lost = |disk: &Value| !disk["given_up"].is_null() || disk["disk_id"] == "";

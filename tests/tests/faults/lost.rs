@@ -55,7 +55,7 @@ fn await_forgotten(cluster: &Cluster, id: &str) -> Result<()> {
 }
 
 fn node_id(cluster: &Cluster, engine: usize) -> Result<String> {
-    let status = cluster.json(&["cluster", "status"])?;
+    let status = cluster.typed("cluster status")?;
     let nodes = status["nodes"].as_array().context("no nodes")?;
     let node = nodes
         .iter()
@@ -89,7 +89,7 @@ fn what_a_dead_node_held_is_spread_over_the_others_automatically() -> Result<()>
         // It was only switched off: it comes back, drops what is not its own any more, and is used again.
         cluster.engines[lost].start_ready(scene::TIMEOUT)?;
         wait::until("its disk is used again", scene::TIMEOUT, || {
-            let disks = cluster.json(&["disk", "list"])?;
+            let disks = cluster.typed("disk list")?;
             let disks = disks["disks"].as_array().context("no disks")?;
             let name = &cluster.engines[lost].config.name;
             let own = disks

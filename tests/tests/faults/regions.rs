@@ -24,7 +24,7 @@ fn add(cluster: &Cluster, regions: u8) -> Result<(PathBuf, String)> {
         path.display()
     ))?;
     wait::until("the catalogue has it", Duration::from_secs(60), || {
-        let pools: Value = cluster.json(&["disk", "pools", "--replicas", "1"])?;
+        let pools: Value = cluster.typed("disk pools --replicas 1")?;
         ensure!(
             pools["pools"][1]["disks"] == if regions == 4 { 1 } else { 2 },
             "{pools}"
@@ -37,7 +37,7 @@ fn add(cluster: &Cluster, regions: u8) -> Result<(PathBuf, String)> {
 }
 
 fn disk(cluster: &Cluster, regions: u8) -> Result<Value> {
-    let listed: Value = cluster.json(&["disk", "list"])?;
+    let listed: Value = cluster.typed("disk list")?;
     let mut all = listed["disks"].as_array().into_iter().flatten();
     all.find(|disk| disk["regions"] == regions && disk["size_bytes"] == BYTES)
         .cloned()

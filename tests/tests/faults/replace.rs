@@ -75,7 +75,7 @@ fn a_lost_disk_is_replaced_by_a_new_engines_and_then_another_member_may_go() -> 
             "other replicas"
         );
         // The disk was its node's only one, and the node is forgotten with it.
-        let disks = cluster.json(&["disk", "list"])?;
+        let disks = cluster.typed("disk list")?;
         ensure!(!disks.to_string().contains(&old), "{disks}");
         scene::read_back(cluster, newcomer, &mut ledger)?;
         cluster.engines[left].kill()?;

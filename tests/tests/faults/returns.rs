@@ -31,7 +31,7 @@ fn an_old_quorum_that_has_forgotten_the_survivor_joins_it_and_corrects_its_catal
         cluster.engines[..3].iter().try_for_each(Engine::pause)?;
         cluster.engines[survivor].start()?;
         cluster.engines[survivor].wait_healthy(TIMEOUT)?;
-        let salvage = || cluster.cairn_to(&[survivor]).args(["cluster", "salvage", "--yes"]);
+        let salvage = || cluster.command_to(&[survivor], "cluster salvage --yes");
         let salvaged: Result<()> = stalls::ok(salvage).map(drop);
         cluster.engines[..3].iter().try_for_each(Engine::resume)?;
         salvaged?;
@@ -69,7 +69,7 @@ fn both_sides_tell_of_two_salvages_that_meet() -> Result<()> {
             .try_for_each(|engine| cluster.engines[engine].start())?;
         [0, 2].into_iter().try_for_each(|engine| {
             wait::until("the status tells of it", TIMEOUT, || {
-                let said: String = cluster.cairn_to(&[engine]).args(["status"]).run()?.stdout;
+                let said: String = cluster.command_to(&[engine], "status").run()?.stdout;
                 let name: &str = &cluster.engines[engine].config.name;
                 ensure!(said.contains("RivalSalvages"), "{name}: {said}");
                 Ok(())

@@ -62,7 +62,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
         cluster.engines[0].kill()?;
         scene::progresses(&load)?;
         cluster.engines[1].kill()?;
-        let unconfirmed: Ran = stalls::refused("are lost", || cluster.cairn().args(["cluster", "salvage"]))?;
+        let unconfirmed: Ran = stalls::refused("are lost", || cluster.command("cluster salvage"))?;
         unconfirmed.exited_with(6, &["are lost"])?;
         follow_the_manual(cluster)?;
         let mut outcome: Outcome = load.stop()?;
@@ -203,7 +203,7 @@ fn a_node_that_joined_while_the_founder_was_away_is_asked_too() -> Result<()> {
         (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;
         cluster.engines[2].start()?;
         cluster.engines[2].wait_healthy(TIMEOUT)?;
-        stalls::ok(|| cluster.cairn_to(&[late]).args(["cluster", "salvage", "--yes"]))?;
+        stalls::ok(|| cluster.command_to(&[late], "cluster salvage --yes"))?;
         wait::until_true("the volume serves through the other node", TIMEOUT, || {
             Ok(Client::connect(&cluster.engines[2].nbd_tcp(), "late")?.read(0, 4096)?[0] == 5)
         })
@@ -223,7 +223,7 @@ fn two_salvages_that_meet_delete_nothing_of_each_other() -> Result<()> {
         for (engine, byte) in [(0, 1), (2, 2)] {
             cluster.engines[engine].start()?;
             cluster.engines[engine].wait_healthy(TIMEOUT)?;
-            stalls::ok(|| cluster.cairn_to(&[engine]).args(["cluster", "salvage", "--yes"]))?;
+            stalls::ok(|| cluster.command_to(&[engine], "cluster salvage --yes"))?;
             create_on(cluster, engine, "own", byte)?;
             if engine == 2 {
                 stalls::ok(|| cluster.cairn_to(&[engine]).args(["volume", "salvage", VOLUME, "--yes"]))?;

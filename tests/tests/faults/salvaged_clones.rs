@@ -38,21 +38,19 @@ fn a_salvage_names_a_lost_snapshot_and_its_clone_and_neither_holds_up_the_rebuil
             .iter()
             .try_for_each(|engine| cluster.engines[*engine].kill())?;
         cluster.engines[holders[2]].start()?;
-        wait::until("the survivor has a replica of the clone", TIMEOUT, || {
-            let clone: Value = cluster.volume("copy")?;
+        cluster.await_volume("copy", TIMEOUT, |clone| {
             let mut replicas = clone["replicas"].as_array().into_iter().flatten();
-            ensure!(replicas.all(|replica| replica["created"] == true), "{clone}");
-            Ok(())
+            replicas.all(|replica| replica["created"] == true)
         })?;
         let said: String = cluster.ok("volume salvage v --yes")?.stderr;
         ensure!(
             said.contains("Snapshot 'monday'") && said.contains("Volume 'copy'"),
             "{said}"
         );
-        let salvage_clone = || cluster.cairn().args(["volume", "salvage", "copy", "--yes"]);
+        let salvage_clone = || cluster.command("volume salvage copy --yes");
         stalls::refused("still reads from 'v@monday'", salvage_clone)?;
         wait::until("the source is rebuilt, without the snapshot", TIMEOUT, || {
-            let (source, listed): (Value, Value) = (cluster.volume(VOLUME)?, cluster.json(&["snapshot", "list"])?);
+            let (source, listed): (Value, Value) = (cluster.volume(VOLUME)?, cluster.typed("snapshot list")?);
             ensure!(
                 source["health"] == "healthy" && listed["snapshots"] == json!([]),
                 "{source} {listed}"
@@ -60,11 +58,8 @@ fn a_salvage_names_a_lost_snapshot_and_its_clone_and_neither_holds_up_the_rebuil
             Ok(())
         })?;
         cluster.start_engines()?;
-        wait::until("the clone has a quorum", TIMEOUT, || {
-            let clone: Value = cluster.volume("copy")?;
-            let is_lost: bool = clone["health"] == "unavailable" && clone["origin"]["lost"] == true;
-            ensure!(clone["leader"].is_string() && is_lost, "{clone}");
-            Ok(())
+        cluster.await_volume("copy", TIMEOUT, |clone| {
+            clone["leader"].is_string() && clone["health"] == "unavailable" && clone["origin"]["lost"] == true
         })
     })
 }

@@ -144,7 +144,7 @@ pub(crate) fn settled(cluster: &Cluster, engines: &[usize]) -> Result<()> {
 /// does so only after the planner's next pass.
 pub(crate) fn in_service(cluster: &Cluster) -> Result<()> {
     wait::until("every disk is in service", TIMEOUT, || {
-        let listed: Value = cluster.json(&["disk", "list"])?;
+        let listed: Value = cluster.typed("disk list")?;
         for disk in listed["disks"].as_array().context("no disks")? {
             let is_ok: bool = disk["state"].as_str().is_some_and(|state| state.starts_with("ok"));
             ensure!(is_ok && disk["given_up"].is_null(), "{disk}");

@@ -47,7 +47,7 @@ fn await_witness(cluster: &Cluster, what: &str, holds: fn(u64) -> bool) -> Resul
 /// Waits until the status and the metrics of the second engine agree on whether one copy is left.
 fn await_one_copy(cluster: &Cluster, expected: bool) -> Result<()> {
     wait::until(&format!("OneCopy is {expected}"), TIMEOUT, || {
-        let status: String = cluster.cairn_to(&[1]).args(["status"]).run()?.text();
+        let status: String = cluster.command_to(&[1], "status").run()?.text();
         let metric: Option<f64> = cluster.engines[1].metrics()?.sum("cairn_volume_one_copy");
         let told: [bool; 2] = [status.contains("critical OneCopy"), metric == Some(1.0)];
         ensure!(
@@ -108,7 +108,7 @@ fn a_lost_data_replica_leaves_one_copy_until_it_is_rebuilt_on_a_new_node() -> Re
         cluster.engines[0].kill()?;
         scene::progresses(&load)?;
         await_one_copy(cluster, false)?;
-        let remove = || cluster.cairn_to(&[1]).args(["cluster", "remove", "a"]).ok();
+        let remove = || cluster.command_to(&[1], "cluster remove a").ok();
         let said: String = wait::until("the node is removed", TIMEOUT, remove)?.stdout;
         let is_honest: bool = said.contains("Not rebuilt yet") && said.contains("the replica of volume 'v' on a");
         ensure!(is_honest && !said.contains("rebuilt on other nodes"), "{said}");
@@ -213,7 +213,7 @@ fn a_witness_is_not_exported() -> Result<()> {
         start_load(cluster)?.stop_clean()?;
         cluster.engines[WITNESS].terminate(TIMEOUT)?;
         let (engine, image): (_, PathBuf) = (&cluster.engines[WITNESS], cluster.dir().join("v.img"));
-        let export = cluster.cairn().args(["disk", "export", "--config"]);
+        let export = cluster.command("disk export --config");
         let export = export.args([engine.config_path(), &engine.config.disks[0]]);
         let refusal: String = format!("{:#}", export.arg(VOLUME).arg(&image).ok().err().context("it was")?);
         ensure!(

@@ -29,7 +29,7 @@ fn only_a_named_initiator_with_the_secret_logs_in_until_the_export_ends() -> Res
             Ok(Tool::new("iscsi-inq").args(["-i", initiator, &url]).run()?.text())
         };
         // Exporting again keeps the settings, and shows no secret.
-        let again: Ran = cluster.cairn().args(["volume", "export", "disk", "--iscsi"]).ok()?;
+        let again: Ran = cluster.command("volume export disk --iscsi").ok()?;
         ensure!(
             again.stdout.contains("mutual as cairn") && !again.stdout.contains(SECRET),
             "{again:?}"
@@ -64,7 +64,7 @@ fn only_a_named_initiator_with_the_secret_logs_in_until_the_export_ends() -> Res
                 .run()?
                 .refused_with("cairn volume unexport disk")?;
         }
-        cluster.json(&["volume", "unexport", "disk"])?;
+        cluster.typed("volume unexport disk")?;
         let said: String = inquire(NAMED, right, MUTUAL_SECRET)?;
         ensure!(said.contains("Target not found"), "{said}");
         ensure!(cluster.engines.iter().all(|engine| !engine.log().contains(SECRET)));
@@ -182,7 +182,7 @@ fn an_export_gives_its_sector_size_to_a_volume_whose_content_allows_it() -> Resu
             cluster.create_volume(name, 4 << 20)?;
         }
         export("empty", &[])?;
-        cluster.json(&["volume", "unexport", "empty"])?;
+        cluster.typed("volume unexport empty")?;
         ensure!(is_small("empty")?);
 
         export("unchecked", &["--ignore-sector-size"])?;

@@ -95,7 +95,7 @@ fn exercise(cluster: &mut Cluster, guest: &Machine) -> Result<()> {
         "{status}"
     );
 
-    cluster.json(&["volume", "resize", "disk", "--size", "256MiB"])?;
+    cluster.typed("volume resize disk --size 256MiB")?;
     wait::until("the disk has grown", TIMEOUT, || {
         guest.run("iscsiadm -m session --rescan; grep -x 524288 /sys/block/sda/size")
     })?;

@@ -74,7 +74,7 @@ fn a_full_queue_on_a_capped_storage_network_needs_one_login() -> Result<()> {
         cluster.wait_ready()?;
         // The only replica is at the portal, so the initiators have its link to themselves.
         cluster.typed("volume create disk --size 128MiB --replicas 1 --near a")?;
-        let exported: Value = cluster.json(&["volume", "export", "disk", "--iscsi", "--multipath"])?;
+        let exported: Value = cluster.typed("volume export disk --iscsi --multipath")?;
         let url: String = cluster.engines[0].iscsi_url("", exported["target"].as_str().unwrap_or_default());
         let portal: String = cluster.engines[0].iscsi_url("", "").replace("//0", "");
         let listed: String = Tool::new("iscsi-ls").arg(&portal).ok()?.stdout;

@@ -176,7 +176,7 @@ fn expand(cluster: &Cluster, kubelet: &Kubelet, bytes: u64) -> Result<()> {
 /// Once the volume was taken away, all that is written fails, and nothing of the device stays.
 fn ends(cluster: &Cluster, guest: &Machine, kubelet: &Kubelet, way: Way) -> Result<()> {
     let dir = kubelet.target().display().to_string();
-    cluster.cairn().args(["volume", "detach", "volume", "--force"]).ok()?;
+    cluster.command("volume detach volume --force").ok()?;
     // 1 if the flush fails, 2 if the creation already does; a timeout is 124.
     let late = format!("timeout 20 dash -c 'echo late >{dir}/late && sync {dir}/late' && exit 9; test $? -le 2");
     guest.run(&late).context("a fenced volume takes writes, or hangs")?;

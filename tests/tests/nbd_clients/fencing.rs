@@ -58,7 +58,7 @@ fn after_a_forced_detachment_one_client_writes_and_it_is_not_the_old_one() -> Re
             let address = cluster.engines[usize::from(round) % 3].nbd_tcp();
             let mut old = Client::connect(&address, "forced")?;
             old.write(0, &[1; 4096])?;
-            cluster.cairn().args(["volume", "detach", "forced", "--force"]).ok()?;
+            cluster.command("volume detach forced --force").ok()?;
             let mut new = Client::connect(&address, "forced")?;
             new.write(0, &[2; 4096])
                 .with_context(|| format!("round {round}: the next client is fenced with the one before"))?;

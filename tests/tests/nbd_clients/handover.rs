@@ -71,7 +71,7 @@ fn a_volume_changes_hands_while_an_idle_reader_stays_connected() -> Result<()> {
 fn whoever_has_a_volume_is_named_as_he_named_himself() -> Result<()> {
     with_shared(|cluster| {
         cluster.create_volume("named", 4 << 20)?;
-        let given = cluster.json(&["volume", "attach", "named", "--client", "db-1"])?;
+        let given = cluster.typed("volume attach named --client db-1")?;
         let export = given["export"].as_str().context("no export")?;
         let mut client = Client::connect(&cluster.engines[1].nbd_tcp(), export)?;
         client.write(0, &[1; 4096])?;

@@ -27,7 +27,7 @@ fn only_the_two_attached_clients_of_a_shared_volume_can_write() -> Result<()> {
         let (mut exclusive, _) = connect(cluster, 0, &["db"])?;
         refused("is being written", &["one", "--shared"])?;
         exclusive.write(0, &[1; 4096])?;
-        cluster.json(&["volume", "detach", "shared", "--client", "db"])?;
+        cluster.typed("volume detach shared --client db")?;
 
         let _reader: Client = Client::connect(&cluster.engines[0].nbd_tcp(), "shared,access=read")?;
         let mut early: Client = Client::connect(&cluster.engines[2].nbd_tcp(), "shared")?;
@@ -37,7 +37,7 @@ fn only_the_two_attached_clients_of_a_shared_volume_can_write() -> Result<()> {
         refused("'one' and 'two'", &["db", "--force"])?;
         let mut anonymous: Client = Client::connect(&cluster.engines[2].nbd_tcp(), "shared")?;
         ensure!(anonymous.write(0, &[9; 4096]).is_err(), "an anonymous client writes");
-        cluster.json(&["volume", "detach", "shared", "--client", "two"])?;
+        cluster.typed("volume detach shared --client two")?;
         ensure!(two.write(0, &[9; 4096]).is_err(), "a detached successor takes over");
         ensure!(
             Client::connect(&cluster.engines[1].nbd_tcp(), &export).is_err(),
@@ -50,7 +50,7 @@ fn only_the_two_attached_clients_of_a_shared_volume_can_write() -> Result<()> {
         );
         one.write(0, &[2; 4096])?;
 
-        cluster.json(&["volume", "detach", "shared", "--force"])?;
+        cluster.typed("volume detach shared --force")?;
         ensure!(one.write(0, &[9; 4096]).is_err(), "a fenced writer writes");
         let (mut next, _) = connect(cluster, 0, &["db"])?;
         ensure!(next.read(0, 4096)? == [2; 4096]);

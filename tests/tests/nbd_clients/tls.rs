@@ -217,7 +217,7 @@ fn the_commands_that_export_prints_work_with_certificates_that_cairn_makes() -> 
     };
     with_fresh(&one_engine(tls), |cluster| {
         cluster.create_volume("own", 16 << 20)?;
-        let text = cluster.cairn().args(["volume", "export", "own"]).ok()?.stdout;
+        let text = cluster.command("volume export own").ok()?.stdout;
         let mut tried = 0;
         for line in text.lines().map(str::trim) {
             if line.starts_with("nbdinfo ") || line.starts_with("qemu-img ") {

@@ -134,11 +134,9 @@ fn await_fence(site: &Site<'_>, is_fenced: bool) -> Result<()> {
 
 /// Waits until the engines' record of writable mounts has the first client, or lacks it.
 fn await_record(site: &Site<'_>, is_recorded: bool) -> Result<()> {
-    wait::until("the record of mounts is up to date", TIMEOUT, || {
-        let shown: Value = site.cluster.volume(VOLUME)?;
+    site.cluster.await_volume(VOLUME, TIMEOUT, |shown| {
         let mut nodes = shown["mounted_by"].as_array().into_iter().flatten();
-        ensure!(nodes.any(|node| node == "client0") == is_recorded, "{shown}");
-        Ok(())
+        nodes.any(|node| node == "client0") == is_recorded
     })
 }
 

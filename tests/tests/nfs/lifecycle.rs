@@ -185,7 +185,7 @@ fn a_filesystem_is_shared_expanded_cloned_and_released() -> Result<()> {
             [&copy, &other, &writer].into_iter().try_for_each(Kubelet::stop)?;
             site.guest.run("! grep 'nfs4\\|nsfs' /proc/mounts")?;
             wait::until("the file server has detached", TIMEOUT, || {
-                site.cluster.json(&["volume", "delete", "copy"])
+                site.cluster.typed("volume delete copy")
             })
             .map(drop)
         },

@@ -38,9 +38,9 @@ fn references_are_fresh() -> Result<()> {
             commands(&cluster.binaries().cli.with_file_name(name), &[], &mut text)?;
         }
         pages.push(("docs/reference/daemons.md", text));
-        cluster.json(&["volume", "create", "data", "--size", "16MiB"])?;
+        cluster.typed("volume create data --size 16MiB")?;
         Client::connect(&cluster.engines[0].nbd_tcp(), "data")?.read(0, 4096)?;
-        let runbooks: String = crate::kubernetes::runbooks(&source, &cluster.json(&["runbook"])?)?;
+        let runbooks: String = crate::kubernetes::runbooks(&source, &cluster.typed("runbook")?)?;
         pages.push(("docs/runbooks.md", format!("{MADE}{runbooks}")));
         pages.push((
             "charts/cairn/files/alerts.yaml",

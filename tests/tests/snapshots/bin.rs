@@ -191,11 +191,7 @@ fn a_full_disk_purges_no_volume_that_another_has_while_a_third_is_offline() -> R
         fill(cluster, "live", 0..part, 2)?;
         cluster.typed("volume undelete deleted")?;
         holds(cluster, "deleted", 0..part, 1)?;
-        wait::until("one copy is reported", TIMEOUT, || {
-            let status: String = cluster.run(&["status"])?.text();
-            ensure!(status.contains("OneCopy"), "{status}");
-            Ok(())
-        })
+        cluster.await_output("status", TIMEOUT, |status| status.contains("OneCopy"))
     })
 }
 

@@ -91,9 +91,9 @@ fn a_clone_is_there_at_once_and_outlives_its_source_and_power_cuts_on_its_way_to
     with_slow_clones(|cluster| {
         cluster.create_volume("data", 64 * MIB)?;
         write_pieces(cluster, "data", 100)?;
-        cluster.json(&["snapshot", "create", "data", "--name", "kept"])?;
+        cluster.typed("snapshot create data --name kept")?;
         let began = Instant::now();
-        let made = cluster.json(&["volume", "clone", "data", "copy"])?;
+        let made = cluster.typed("volume clone data copy")?;
         println!("a clone was made in {:?}", began.elapsed());
         ensure!(
             made["origin"]["name"] == "data" && made["size_bytes"] == 64 * MIB,
@@ -116,8 +116,8 @@ fn a_clone_is_there_at_once_and_outlives_its_source_and_power_cuts_on_its_way_to
         ensure!(source["snapshots"] == 1, "a snapshot of a clone is shown: {source}");
         write_pieces(cluster, "larger", 900)?;
         // What clones need stays, without a name.
-        cluster.json(&["snapshot", "delete", "data", "kept", "--now"])?;
-        cluster.json(&["volume", "delete", "data", "--force", "--now"])?;
+        cluster.typed("snapshot delete data kept --now")?;
+        cluster.typed("volume delete data --force --now")?;
         for line in ["volume show data", "volume clone data late"] {
             is_refused(cluster, line, "there is no volume 'data'")?;
         }
@@ -169,14 +169,14 @@ fn a_clone_of_an_encrypted_volume_keeps_its_key_when_that_of_its_source_is_erase
     with_slow_clones(|cluster| {
         keys::create_encrypted(cluster, "secret", 32 * MIB)?;
         write_pieces(cluster, "secret", 3000)?;
-        let made = cluster.json(&["volume", "clone", "secret", "copy"])?;
+        let made = cluster.typed("volume clone secret copy")?;
         ensure!(made["encryption"]["cipher"] == "aes-256-xts", "{made}");
-        cluster.json(&["volume", "clone", "copy", "again"])?;
+        cluster.typed("volume clone copy again")?;
         // Each has a wrapping of its own.
         keys::write(cluster.dir(), 2)?;
-        cluster.cairn().args(["volume", "rewrap", "secret"]).ok()?;
-        cluster.json(&["volume", "delete", "secret", "--force", "--now"])?;
-        cluster.cairn().args(["volume", "rewrap", "again"]).ok()?;
+        cluster.command("volume rewrap secret").ok()?;
+        cluster.typed("volume delete secret --force --now")?;
+        cluster.command("volume rewrap again").ok()?;
         ensure!(!is_whole(cluster, "again")?, "nothing would be tested");
         cluster.engines[0].write_once("copy", 30 * MIB + 1000, b"a part of a block")?;
         cluster.restart_all()?;
@@ -205,11 +205,11 @@ fn a_snapshot_is_restored_and_a_volume_made_while_a_node_is_away() -> Result<()>
     with_slow_clones(|cluster| {
         cluster.create_volume("data", 64 * MIB)?;
         write_pieces(cluster, "data", 100)?;
-        cluster.json(&["snapshot", "create", "data", "--name", "monday"])?;
+        cluster.typed("snapshot create data --name monday")?;
         cluster.engines[2].kill()?;
-        let restored = cluster.json(&["volume", "clone", "data@monday", "restored"])?;
+        let restored = cluster.typed("volume clone data@monday restored")?;
         ensure!(restored["health"] == "degraded", "{restored}");
-        let fresh = cluster.json(&["volume", "create", "fresh", "--size", "64MiB"])?;
+        let fresh = cluster.typed("volume create fresh --size 64MiB")?;
         let made = fresh["replicas"].as_array().context("no replicas")?;
         let made = made.iter().filter(|replica| replica["created"] == true).count();
         ensure!(fresh["health"] == "degraded" && made == 2, "{fresh}");

@@ -22,13 +22,13 @@ fn a_snapshot_shows_its_time_through_every_engine_and_takes_no_writes() -> Resul
             client.write(number * MIB, &block(1))?;
         }
         let began = Instant::now();
-        let made = cluster.json(&["snapshot", "create", "snapped", "--name", "first"])?;
+        let made = cluster.typed("snapshot create snapped --name first")?;
         println!("a snapshot was made in {:?}", began.elapsed());
         ensure!(made["state"] == "ready" && made["size_bytes"] == 64 * MIB, "{made}");
         for number in 0..32 {
             client.write(number * MIB, &block(2))?;
         }
-        cluster.json(&["snapshot", "create", "snapped", "--name", "second"])?;
+        cluster.typed("snapshot create snapped --name second")?;
         client.write(0, &block(3))?;
         for engine in &cluster.engines {
             for (export, first, last) in [
@@ -80,7 +80,7 @@ fn space_is_told(cluster: &Cluster) -> Result<()> {
             "{name}: {told:?}, not {value} by one engine"
         );
     }
-    let list = cluster.json(&["snapshot", "list", "snapped"])?;
+    let list = cluster.typed("snapshot list snapped")?;
     let kept: Vec<u64> = list["snapshots"]
         .as_array()
         .into_iter()
@@ -94,14 +94,14 @@ fn space_is_told(cluster: &Cluster) -> Result<()> {
 fn deletion(cluster: &Cluster, client: &mut Client) -> Result<()> {
     let refused = cluster.run(&["volume", "delete", "snapped", "--force"])?;
     ensure!(refused.stderr.contains("--snapshots"), "{refused:?}");
-    cluster.json(&["snapshot", "delete", "snapped", "second"])?;
+    cluster.typed("snapshot delete snapped second")?;
     let refused = cluster.run(&["snapshot", "show", "snapped", "second"])?;
     ensure!(refused.code == Some(3), "{refused:?}");
     let mut reader = Client::connect(&cluster.engines[2].nbd_tcp(), "snapped@first")?;
     ensure!(reader.read(0, 4096)? == block(1), "the older snapshot has changed");
     ensure!(client.read(0, 4096)? == block(3), "the volume has changed");
-    cluster.json(&["volume", "delete", "snapped", "--force", "--snapshots"])?;
-    let left = cluster.json(&["snapshot", "list"])?.to_string();
+    cluster.typed("volume delete snapped --force --snapshots")?;
+    let left = cluster.typed("snapshot list")?.to_string();
     ensure!(!left.contains("snapped"), "{left}");
     Ok(())
 }
@@ -114,11 +114,11 @@ fn a_snapshot_of_an_encrypted_volume_reads_as_it_was_written_through_every_engin
         let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), "secret")?;
         client.write(0, &[block(1), block(2)].concat())?;
         client.write(8 * MIB + 1000, b"a part of a block")?;
-        cluster.json(&["snapshot", "create", "secret", "--name", "kept"])?;
+        cluster.typed("snapshot create secret --name kept")?;
         client.write(0, &block(3))?;
         client.write(8 * MIB, &block(4))?;
         // Data keys are unwrapped again by whoever opens the export, also when the wrapping has changed since.
-        cluster.cairn().args(["volume", "rewrap", "secret"]).ok()?;
+        cluster.command("volume rewrap secret").ok()?;
         for engine in &cluster.engines {
             let mut reader = Client::connect(&engine.nbd_tcp(), "secret@kept")?;
             ensure!(reader.read(0, 8192)? == [block(1), block(2)].concat(), "whole blocks");

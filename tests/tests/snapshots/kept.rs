@@ -14,10 +14,10 @@ fn snapshots_outlive_their_volume_and_take_its_name_until_they_are_gone() -> Res
         let args = ["volume", "create", "lost", "--size", "16MiB", "--encrypted"];
         cluster.cairn().args(args).ok()?;
         cluster.engines[0].write_once("lost", MIB, &[7; 4096])?;
-        cluster.json(&["snapshot", "create", "lost", "--name", "last"])?;
+        cluster.typed("snapshot create lost --name last")?;
         let refused = cluster.run(&["volume", "delete", "lost"])?;
         refused.exited_with(6, &["'last'"])?;
-        cluster.json(&["volume", "delete", "lost", "--keep-snapshots"])?;
+        cluster.typed("volume delete lost --keep-snapshots")?;
         ensure!(cluster.run(&["volume", "show", "lost"])?.code == Some(3), "it is there");
         ensure!(
             cluster.run(&["volume", "create", "lost", "--size", "16MiB"])?.code == Some(4),
@@ -27,12 +27,12 @@ fn snapshots_outlive_their_volume_and_take_its_name_until_they_are_gone() -> Res
         let mut reader = Client::connect(&cluster.engines[1].nbd_tcp(), "lost@last")?;
         ensure!(reader.read(MIB, 4096)? == [7; 4096], "the snapshot");
         reader.disconnect()?;
-        cluster.json(&["volume", "clone", "lost@last", "found", "--wait"])?;
-        cluster.json(&["snapshot", "delete", "lost", "last"])?;
+        cluster.typed("volume clone lost@last found --wait")?;
+        cluster.typed("snapshot delete lost last")?;
         let mut reader = Client::connect(&cluster.engines[2].nbd_tcp(), "found")?;
         ensure!(reader.read(MIB, 4096)? == [7; 4096], "the clone");
         reader.disconnect()?;
-        let again = cluster.json(&["volume", "create", "lost", "--size", "16MiB"])?;
+        let again = cluster.typed("volume create lost --size 16MiB")?;
         ensure!(again["name"] == "lost", "{again}");
         Ok(())
     })
@@ -43,10 +43,10 @@ fn a_reader_of_a_kept_snapshot_stays_connected_and_one_of_the_volume_does_not() 
     with_keys(|cluster| {
         cluster.create_volume("closed", 16 * MIB)?;
         cluster.engines[0].write_once("closed", 0, &[7; 4096])?;
-        cluster.json(&["snapshot", "create", "closed", "--name", "last"])?;
+        cluster.typed("snapshot create closed --name last")?;
         let mut of_volume: Client = Client::connect(&cluster.engines[1].nbd_tcp(), "closed,access=read")?;
         let mut of_snapshot: Client = Client::connect(&cluster.engines[1].nbd_tcp(), "closed@last")?;
-        cluster.json(&["volume", "delete", "closed", "--keep-snapshots"])?;
+        cluster.typed("volume delete closed --keep-snapshots")?;
         // Each engine closes the connections of deleted volumes in the pass in which it creates a replica.
         cluster.create_volume("beside-closed", 16 * MIB)?;
         ensure!(of_snapshot.read(0, 4096)? == [7; 4096], "the snapshot");
@@ -68,24 +68,24 @@ fn the_last_snapshot_of_a_deleted_volume_tells_that_it_keeps_everything() -> Res
             Ok(())
         };
         write(&mut client, 1, 0..16)?;
-        cluster.json(&["snapshot", "create", "full", "--name", "one"])?;
+        cluster.typed("snapshot create full --name one")?;
         write(&mut client, 2, 0..4)?;
-        cluster.json(&["snapshot", "create", "full", "--name", "two"])?;
+        cluster.typed("snapshot create full --name two")?;
         client.disconnect()?;
-        cluster.json(&["volume", "delete", "full", "--keep-snapshots"])?;
+        cluster.typed("volume delete full --keep-snapshots")?;
         let told = || -> Result<Vec<u64>> {
-            let list = cluster.json(&["snapshot", "list", "full"])?;
+            let list = cluster.typed("snapshot list full")?;
             let snapshots = list["snapshots"].as_array().cloned().unwrap_or_default();
             let bytes = snapshots.iter().map(|one| one["exclusive_bytes"].as_u64());
             Ok(bytes.map(Option::unwrap_or_default).collect())
         };
         ensure!(told()? == [4 * MIB, 0], "while there is another: {:?}", told()?);
-        cluster.json(&["snapshot", "delete", "full", "one", "--now"])?;
+        cluster.typed("snapshot delete full one --now")?;
         wait::until("the last one keeps everything", Duration::from_secs(60), || {
             ensure!(told()? == [16 * MIB], "{:?}", told()?);
             Ok(())
         })?;
-        cluster.json(&["snapshot", "delete", "full", "two"])?;
+        cluster.typed("snapshot delete full two")?;
         Ok(())
     })
 }

@@ -89,14 +89,9 @@ fn space_and_usage_are_those_of_their_time() -> Result<()> {
             ensure!(disk["used_bytes"].as_u64() >= Some(mib << 20), "{disk}");
         }
         let charged = |team: &str, mib: u64| {
-            wait::until("the writes are metered", TIMEOUT, || {
-                let usage: Value = cluster.typed("usage --by label:team")?;
+            cluster.await_json("usage --by label:team", TIMEOUT, |usage| {
                 let mut rows = usage["rows"].as_array().into_iter().flatten();
-                ensure!(
-                    rows.any(|row| row["name"] == team && row["transferred_bytes"] == mib << 20),
-                    "{usage}"
-                );
-                Ok(())
+                rows.any(|row| row["name"] == team && row["transferred_bytes"] == mib << 20)
             })
         };
         charged("shop", 4)?;

@@ -149,7 +149,7 @@ fn refusals(cluster: &Cluster, volumes: &[&str]) -> Result<()> {
         ran.exited_with(code, &[words])?;
     }
     // A part is a snapshot like any other.
-    cluster.json(&["snapshot", "delete", "chain-b", "s3"])?;
+    cluster.typed("snapshot delete chain-b s3")?;
     let left = numbers(cluster, &["chain-a", "chain-c"], "s3")?;
     ensure!(left[0] >= left[1], "{left:?}");
     Ok(())
@@ -158,7 +158,7 @@ fn refusals(cluster: &Cluster, volumes: &[&str]) -> Result<()> {
 /// Waits until all parts are there or none is, and nothing is on its way; whether they are there.
 fn settle(cluster: &Cluster, volumes: &[&str], name: &str) -> Result<bool> {
     wait::until(&format!("{name} is there or gone"), TIMEOUT, || {
-        let list = cluster.json(&["snapshot", "list"])?;
+        let list = cluster.typed("snapshot list")?;
         let all = list["snapshots"].as_array().context("no list")?;
         let parts: Vec<&Value> = all.iter().filter(|part| part["name"] == name).collect();
         ensure!(parts.iter().all(|part| part["state"] == "ready"), "{parts:?}");

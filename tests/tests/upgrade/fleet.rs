@@ -63,9 +63,9 @@ pub(crate) fn json(cluster: &Cluster, line: &str) -> Result<Value> {
 /// Waits until all volumes are healthy, and no replica moves.
 pub(crate) fn await_healthy(cluster: &Cluster) -> Result<()> {
     wait::until("all volumes are healthy", TIMEOUT, || {
-        let nodes: Value = cluster.json(&["node", "list"])?;
+        let nodes: Value = cluster.typed("node list")?;
         ensure!(nodes["no_leader"].is_null() && nodes["moves"] == 0, "{nodes}");
-        for volume in cluster.json(&["volume", "list"])?["volumes"]
+        for volume in cluster.typed("volume list")?["volumes"]
             .as_array()
             .context("no volumes")?
         {
@@ -131,7 +131,7 @@ pub(crate) fn replace(cluster: &mut Cluster, lost: usize, release: Release) -> R
         cairn(cluster, &format!("cluster remove {name}"))
     })?;
     wait::until("its replicas are elsewhere, and it is forgotten", TIMEOUT, || {
-        let nodes: Value = cluster.json(&["node", "list"])?;
+        let nodes: Value = cluster.typed("node list")?;
         ensure!(
             nodes["nodes"]
                 .as_array()

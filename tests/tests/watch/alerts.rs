@@ -81,10 +81,10 @@ impl Trial {
     }
 
     fn quota(&mut self) -> Result<()> {
-        self.cluster.json(&["volume", "set", "v", "--tenant", "shop"])?;
+        self.cluster.typed("volume set v --tenant shop")?;
         self.has_never_fired(&["QuotaNearlyUsed"])?;
         self.fires(&["QuotaNearlyUsed"], |cluster| {
-            cluster.json(&["tenant", "set", "shop", "--volumes", "1"]).map(drop)
+            cluster.typed("tenant set shop --volumes 1").map(drop)
         })
     }
 
@@ -128,12 +128,12 @@ impl Trial {
 
     /// The small disk is filled, and then falls behind by more than it could take.
     fn fill(&mut self) -> Result<()> {
-        self.cluster.json(&["volume", "protect", "v", "--points", "on"])?;
+        self.cluster.typed("volume protect v --points on")?;
         let mut client = Client::connect(&self.cluster.engines[0].nbd_tcp(), "v")?;
         let mut write = |mib: u64| client.write(mib << 20, &vec![3; 1 << 20]);
         let taken: u64 = (0..FILLED_MIB).find(|mib| write(*mib).is_err()).unwrap_or(FILLED_MIB);
         self.fires(&["DiskFullSoon", "DiskNearlyFull", "RecoveryPointsLost"], |_| Ok(()))?;
-        self.cluster.json(&["volume", "protect", "v", "--points", "off"])?;
+        self.cluster.typed("volume protect v --points off")?;
         self.cluster.engines[SMALL].kill()?;
         self.fires(&["EngineSilent", "VolumesDegraded"], |_| Ok(()))?;
         (taken..FILLED_MIB).try_for_each(|mib| wait::until("a majority has room", TIMEOUT, || write(mib)))?;
@@ -171,9 +171,9 @@ impl Trial {
             "KeyTokenEnds",
         ])?;
         self.quota()?;
-        self.cluster.json(&["cluster", "rebuilds", "--pause"])?;
+        self.cluster.typed("cluster rebuilds --pause")?;
         self.fires(&["RebuildsPaused"], |_| Ok(()))?;
-        self.cluster.json(&["cluster", "rebuilds", "--resume"])?;
+        self.cluster.typed("cluster rebuilds --resume")?;
         self.await_tokens()?;
         vault.renew_no_more();
         let issue = self
@@ -235,7 +235,7 @@ impl Trial {
         };
         self.fires(&["WitnessFilling", "WitnessFull"], |cluster| write(cluster).map(drop))?;
         self.has_never_fired(&["OneCopy"])?;
-        self.cluster.json(&["volume", "set", "w", "--witness-full", "alone"])?;
+        self.cluster.typed("volume set w --witness-full alone")?;
         self.fires(&["OneCopy"], |cluster| write(cluster).map(drop))?;
         wait::until_true("all is written", TIMEOUT, || {
             Ok(write(&mut self.cluster)? == (FILLED_MIB, false))
@@ -293,7 +293,7 @@ fn each_alert_fires_for_its_fault() -> Result<()> {
     trial
         .make_all(&data_dir, &vault)
         .with_context(|| trial.cluster.story())?;
-    let rules = trial.cluster.json(&["alerts"])?;
+    let rules = trial.cluster.typed("alerts")?;
     let names = rules["groups"][0]["rules"]
         .as_array()
         .into_iter()

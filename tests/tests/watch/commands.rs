@@ -16,7 +16,7 @@ fn audit_has_them_in_order(cluster: &Cluster) -> Result<()> {
     };
     // Each engine dates its changes when it answers, so one that answers late can swap two lines.
     wait::until("the changes are told in their order", TIMEOUT, || {
-        let told: Value = cluster.json(&["audit", "shop/data"])?;
+        let told: Value = cluster.typed("audit shop/data")?;
         let lines: Vec<String> = told["changes"]
             .as_array()
             .context("no changes")?
@@ -42,7 +42,7 @@ fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
     let grow = "--on-behalf-of alice volume resize data --claims-in shop --size 32MiB";
     stalls::ok(|| cluster.command_to(&[1], grow))?;
     stalls::ok(|| cluster.command_to(&[2], "snapshot create shop/data --name s"))?;
-    ensure!(cluster.json(&["snapshot", "show", "shop/data@s"])?["volume"] == "pvc-1");
+    ensure!(cluster.typed("snapshot show shop/data@s")?["volume"] == "pvc-1");
     for (line, count) in [
         ("snapshot list", 1),
         ("node drain a --dry-run", 2),
@@ -63,7 +63,7 @@ fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
 
     cluster.engines[1].kill().and_then(|()| cluster.engines[2].kill())?;
     ensure!(
-        cluster.json(&["audit"])?["silent"]
+        cluster.typed("audit")?["silent"]
             .as_array()
             .is_some_and(|silent| silent.len() == 2)
     );
@@ -74,7 +74,7 @@ fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn a_report_has_what_can_be_had_and_no_key(cluster: &Cluster) -> Result<()> {
-    let report = || cluster.cairn().args(["report", "--timeout", "6s"]).dir(cluster.dir());
+    let report = || cluster.command("report --timeout 6s").dir(cluster.dir());
     report().ok()?;
     ensure!(report().run()?.code == Some(1), "an archive was overwritten");
     let all: String = Tool::new("tar")

@@ -216,7 +216,7 @@ fn furnish(cluster: &mut Cluster) -> Result<Vec<Load>> {
         .map(|(engine, volume, pause_ms)| load(cluster, engine, volume, pause_ms))
         .collect::<Result<_>>()?;
     loads[0].goes_on(300, TIMEOUT)?;
-    cluster.json(&["snapshot", "create", "shop/orders-db", "--name", "before-upgrade"])?;
+    cluster.typed("snapshot create shop/orders-db --name before-upgrade")?;
     Ok(loads)
 }
 

@@ -170,7 +170,7 @@ impl User<'_> {
         self.visitor.browser.click(&format!("Undelete twin, ID {}", ids[0]))?;
         self.send(&[], "Done")?;
         ensure!(self.cluster.volume("twin")?["volume_id"] == ids[0]);
-        ensure!(!self.cluster.json(&["bin", "list"])?.to_string().contains("twin"));
+        ensure!(!self.cluster.typed("bin list")?.to_string().contains("twin"));
         Ok(())
     }
 

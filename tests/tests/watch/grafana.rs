@@ -59,7 +59,7 @@ fn every_expression_has_an_answer() -> Result<()> {
     ensure!(all.len() > 30, "only {all:?}");
     with_fresh(&ClusterOptions::default(), |cluster| {
         create_claimed(cluster, "v", "shop/\"da\\ta\"\n", 16 << 20)?;
-        cluster.json(&["volume", "limit", "v", "--iops", "50"])?;
+        cluster.typed("volume limit v --iops 50")?;
         let (prometheus, load) = (
             Prometheus::start(&named_file("CAIRN_PROMETHEUS")?, cluster, true)?,
             load(cluster, 0, "v", 0)?,
