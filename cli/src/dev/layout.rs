@@ -389,20 +389,16 @@ mod tests {
     fn a_flag_that_contradicts_the_directory_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         made(&args(dir.path())).unwrap();
-        let error = Layout::open(&DevArgs {
-            engines: Some(5),
-            ..args(dir.path())
-        })
-        .unwrap_err();
-        assert_eq!(error.kind, Kind::Conflict);
-        assert!(error.what.ends_with("was made with --engines 3"), "{}", error.what);
-        assert!(
+        let open = |engines| {
             Layout::open(&DevArgs {
-                engines: Some(3),
+                engines,
                 ..args(dir.path())
             })
-            .is_ok()
-        );
+        };
+        let error = open(Some(5)).unwrap_err();
+        assert_eq!(error.kind, Kind::Conflict);
+        assert!(error.what.ends_with("was made with --engines 3"), "{}", error.what);
+        assert!(open(Some(3)).is_ok());
     }
 
     #[test]

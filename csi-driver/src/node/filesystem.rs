@@ -319,9 +319,25 @@ async fn write_xfs_superblock(path: &str) -> Result<(), Status> {
 mod tests {
     use super::*;
 
-    async fn probe_file(prepare: impl FnOnce(&str)) -> Result<Content, Status> {
+    fn file_of(bytes: u64) -> tempfile::NamedTempFile {
         let file = tempfile::NamedTempFile::new().unwrap();
-        file.as_file().set_len(16 << 20).unwrap();
+        file.as_file().set_len(bytes).unwrap();
+        file
+    }
+
+    /// Runs a program with the path as its last argument, and returns its output.
+    fn run_on(path: impl AsRef<Path>, program: &str, args: &[&str]) -> String {
+        let ran = std::process::Command::new(program)
+            .args(args)
+            .arg(path.as_ref())
+            .output();
+        let ran = ran.unwrap();
+        assert!(ran.status.success(), "{program}: {ran:?}");
+        String::from_utf8_lossy(&ran.stdout).into_owned()
+    }
+
+    async fn probe_file(prepare: impl FnOnce(&str)) -> Result<Content, Status> {
+        let file = file_of(16 << 20);
         let path = file.path().display().to_string();
         prepare(&path);
         probe(&path).await
@@ -329,29 +345,19 @@ mod tests {
 
     #[test]
     fn a_filesystem_says_how_large_it_is() {
-        for (program, wanted) in [
-            ("mkfs.ext4", 400 << 20),
-            ("mkfs.xfs", 400 << 20),
-            ("mkfs.btrfs", 400 << 20),
-        ] {
-            let file = tempfile::NamedTempFile::new().unwrap();
-            file.as_file().set_len(wanted).unwrap();
-            let ran = std::process::Command::new(program).arg(file.path()).output().unwrap();
-            assert!(ran.status.success(), "{ran:?}");
+        for program in ["mkfs.ext4", "mkfs.xfs", "mkfs.btrfs"] {
+            let file = file_of(400 << 20);
+            run_on(file.path(), program, &[]);
             assert!(!has_grown(file.path()).unwrap(), "{program}");
-            file.as_file().set_len(wanted * 2).unwrap();
+            file.as_file().set_len(800 << 20).unwrap();
             assert!(has_grown(file.path()).unwrap(), "{program}");
         }
     }
 
     #[tokio::test]
     async fn signatures_are_recognised() {
-        let ran = |program: &str, args: &[&str]| {
-            let ran = std::process::Command::new(program).args(args).output().unwrap();
-            assert!(ran.status.success(), "{program}: {ran:?}");
-        };
         assert_eq!(probe_file(|_| ()).await.unwrap(), Content::Unrecognised);
-        let ext4 = probe_file(|path| ran("mkfs.ext4", &["-q", path])).await;
+        let ext4 = probe_file(|path| drop(run_on(path, "mkfs.ext4", &["-q"]))).await;
         assert_eq!(ext4.unwrap(), Content::Known("ext4".to_owned()));
         // A partition table: two bytes at the end of the first sector, and an entry.
         let table = probe_file(|path| {
@@ -362,13 +368,8 @@ mod tests {
             std::fs::write(path, sector).unwrap();
         });
         assert_eq!(table.await.unwrap(), Content::Known("dos".to_owned()));
-        assert!(
-            probe("/nowhere")
-                .await
-                .unwrap_err()
-                .message()
-                .contains("cannot be read")
-        );
+        let refusal = probe("/nowhere").await.unwrap_err();
+        assert!(refusal.message().contains("cannot be read"));
     }
 
     #[tokio::test]
@@ -380,8 +381,7 @@ mod tests {
             (Filesystem::Btrfs, &[128, 20_000], (64 << 10) + 64, 0),
         ] {
             for size_mib in sizes_mib {
-                let file = tempfile::NamedTempFile::new().unwrap();
-                file.as_file().set_len(size_mib << 20).unwrap();
+                let file = file_of(size_mib << 20);
                 let path = file.path().to_str().unwrap();
                 let interrupt = || file.as_file().write_all_at(&[unfinished], at).unwrap();
                 for _attempt in 0..2 {
@@ -402,14 +402,8 @@ mod tests {
     /// Whatever the programs have as their defaults that were installed with this.
     #[test]
     fn the_oldest_kernel_mounts_a_new_filesystem() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        file.as_file().set_len(400 << 20).unwrap();
-        let ran = |program: &str, args: &[&str]| {
-            let ran = std::process::Command::new(program).args(args).arg(file.path()).output();
-            let ran = ran.unwrap();
-            assert!(ran.status.success(), "{program}: {ran:?}");
-            String::from_utf8(ran.stdout).unwrap()
-        };
+        let file = file_of(400 << 20);
+        let ran = |program: &str, args: &[&str]| run_on(file.path(), program, args);
         // What Linux 5.15 knows, and beside the features what tells of places and sizes.
         const XFS: &str = "crc finobt sparse rmapbt reflink bigtime inobtcount attr projid32bit ftype ascii-ci lazy-count version isize agcount \
             agsize sectsz bsize blocks imaxpct sunit swidth extsz rtextents";

@@ -155,24 +155,20 @@ mod tests {
             session: Default::default(),
         };
         let [cluster, namespace, claim] = ["here", "shop", "data"].map(str::to_owned);
-        let subjects = Subjects::with(
-            &id,
-            Subject {
-                cluster,
-                namespace,
-                claim,
-                ..Subject::default()
-            },
-        );
-        (
-            Listed {
-                id,
-                verified_unix_s: None,
-                is_damaged: false,
-                lost_bytes: 0,
-            },
-            subjects,
-        )
+        let subject = Subject {
+            cluster,
+            namespace,
+            claim,
+            ..Subject::default()
+        };
+        let subjects = Subjects::with(&id, subject);
+        let listed = Listed {
+            id,
+            verified_unix_s: None,
+            is_damaged: false,
+            lost_bytes: 0,
+        };
+        (listed, subjects)
     }
 
     #[test]

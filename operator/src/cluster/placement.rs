@@ -369,13 +369,7 @@ mod tests {
             ..NodeStatus::default()
         };
         let cluster = ClusterStatus {
-            nodes: vec![
-                spec("a", true),
-                spec("b", false),
-                spec("c", false),
-                spec("d", false),
-                spec("e", false),
-            ],
+            nodes: ["a", "b", "c", "d", "e"].map(|name| spec(name, name == "a")).into(),
             volumes: vec![Volume {
                 attached_to: "b".to_owned(),
                 ..Volume::default()

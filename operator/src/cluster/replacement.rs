@@ -193,18 +193,13 @@ mod tests {
     #[test]
     fn the_next_one_waits_until_the_one_before_is_back() {
         let mut pods = [pod("a", "old", true), pod("b", "old", true)];
+        let step = |pods: &[EnginePod]| next("new", pods, true, Some(&cluster(3, &[])));
         pods[0].leaving = true;
-        assert!(matches!(
-            next("new", &pods, true, Some(&cluster(3, &[]))),
-            Replacement::Wait { outdated: 1, .. }
-        ));
+        assert!(matches!(step(&pods), Replacement::Wait { outdated: 1, .. }));
         pods[0] = pod("a", "new", false);
-        assert!(matches!(
-            next("new", &pods, true, Some(&cluster(3, &[]))),
-            Replacement::Wait { outdated: 1, .. }
-        ));
+        assert!(matches!(step(&pods), Replacement::Wait { outdated: 1, .. }));
         pods[0].running = true;
-        assert_eq!(node_of(next("new", &pods, true, Some(&cluster(3, &[])))), "b");
+        assert_eq!(node_of(step(&pods)), "b");
     }
 
     #[test]

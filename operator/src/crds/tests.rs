@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use kube::core::ObjectMeta;
 use serde_json::json;
 
 use super::*;
@@ -34,14 +33,7 @@ fn the_manual_removes_every_definition() {
 fn cluster(name: &str, change: impl FnOnce(&mut StorageClusterSpec)) -> Result<(), String> {
     let mut spec = StorageClusterSpec::default();
     change(&mut spec);
-    let object = StorageCluster {
-        metadata: ObjectMeta {
-            name: Some(name.to_owned()),
-            ..ObjectMeta::default()
-        },
-        spec,
-        status: None,
-    };
+    let object = StorageCluster::new(name, spec);
     object.validate_cel().map_err(|errors| format!("{errors:?}"))
 }
 

@@ -74,43 +74,35 @@ mod tests {
             is_succeeded,
             is_retired: false,
         };
-        let absent = [member(false, false, false)];
-        let (mut absences, start) = (Absences::default(), Instant::now());
-        let at = |seconds: u64| start + Duration::from_secs(seconds);
-        assert!(absences.gone_at(&absent, at(0)).is_empty());
-        assert!(absences.gone_at(&absent, at(30)).is_empty());
-        assert!(absences.gone_at(&absent, at(59)).is_empty());
-        assert_eq!(absences.gone_at(&absent, at(60)), ["a"]);
-        // Its Node existed in between, so its absence is timed from the start.
-        assert!(
-            absences.gone_at(&[member(false, true, false)], at(70)).is_empty(),
-            "it is switched off"
-        );
-        assert!(absences.gone_at(&absent, at(100)).is_empty());
-        assert!(
-            absences.gone_at(&absent, at(170)).is_empty(),
-            "nobody looked for too long"
-        );
-        assert!(
-            absences.gone_at(&[member(true, false, false)], at(200)).is_empty(),
-            "its engine lives"
-        );
-        assert!(
-            absences.gone_at(&[member(false, true, true)], at(201)).is_empty(),
-            "it may be reinstalled"
-        );
-        assert_eq!(absences.gone_at(&[member(false, true, true)], at(221)), ["a"]);
-        assert!(
-            absences.gone_at(&[member(true, true, true)], at(222)).is_empty(),
-            "both live"
-        );
-        let retired = |has_node| {
-            [MemberView {
-                is_retired: true,
-                ..member(false, has_node, false)
-            }]
+        let absent = || member(false, false, false);
+        let retired = |has_node| MemberView {
+            is_retired: true,
+            ..member(false, has_node, false)
         };
-        assert!(absences.gone_at(&retired(true), at(223)).is_empty());
-        assert_eq!(absences.gone_at(&retired(false), at(224)), ["a"]);
+        let (mut absences, start) = (Absences::default(), Instant::now());
+        for (at_s, view, is_gone, why) in [
+            (0, absent(), false, "it has just vanished"),
+            (30, absent(), false, "too early"),
+            (59, absent(), false, "too early"),
+            (60, absent(), true, "it is absent for a minute"),
+            (70, member(false, true, false), false, "it is switched off"),
+            (
+                100,
+                absent(),
+                false,
+                "its Node existed in between, so the time starts again",
+            ),
+            (170, absent(), false, "nobody looked for too long"),
+            (200, member(true, false, false), false, "its engine lives"),
+            (201, member(false, true, true), false, "it may be reinstalled"),
+            (221, member(false, true, true), true, "another has its name"),
+            (222, member(true, true, true), false, "both live"),
+            (223, retired(true), false, "it is retired, and has a Node"),
+            (224, retired(false), true, "it is retired, and has no Node"),
+        ] {
+            let (members, now) = ([view], start + Duration::from_secs(at_s));
+            let expected: &[&str] = if is_gone { &["a"] } else { &[] };
+            assert_eq!(absences.gone_at(&members, now), expected, "{at_s}: {why}");
+        }
     }
 }

@@ -134,6 +134,22 @@ mod tests {
         }
     }
 
+    fn fenced(node: NodeView) -> NodeView {
+        NodeView {
+            is_fenced: true,
+            ..node
+        }
+    }
+
+    /// The node `a`, whose engine lives and whose kubelet last reported this many seconds ago.
+    fn stale_lease(seconds: u64, is_ready: bool) -> NodeView {
+        NodeView {
+            lease_age: s(seconds),
+            is_ready,
+            ..alive("a")
+        }
+    }
+
     /// What is decided about one node while `others` are as they are.
     fn one(node: NodeView, others: &[NodeView]) -> Decision {
         let mut nodes = vec![node];
@@ -160,30 +176,16 @@ mod tests {
             ),
             (alive("a"), Decision::Leave, "all is well"),
             (
-                NodeView {
-                    lease_age: s(60),
-                    ..alive("a")
-                },
+                stale_lease(60, true),
                 Decision::Leave,
                 "the engine lives: the kubelet is restarted",
             ),
             (
-                NodeView {
-                    lease_age: s(40),
-                    is_ready: false,
-                    ..alive("a")
-                },
+                stale_lease(40, false),
                 Decision::Release,
                 "the engine lives, and Kubernetes has given the kubelet up",
             ),
-            (
-                NodeView {
-                    is_fenced: true,
-                    ..silent(60, 60)
-                },
-                Decision::Fence,
-                "pods may have come since",
-            ),
+            (fenced(silent(60, 60)), Decision::Fence, "pods may have come since"),
         ] {
             assert_eq!(one(node, &others), decision, "{why}");
         }
@@ -229,61 +231,23 @@ mod tests {
             [Decision::Leave, Decision::Fence]
         );
         assert_eq!(under(false, dead(9999)), Decision::Leave);
-        assert_eq!(
-            under(
-                false,
-                NodeView {
-                    lease_age: s(9999),
-                    is_ready: false,
-                    ..alive("a")
-                }
-            ),
-            Decision::Leave
-        );
-        assert_eq!(
-            under(
-                false,
-                NodeView {
-                    is_fenced: true,
-                    ..alive("a")
-                }
-            ),
-            Decision::Return
-        );
+        assert_eq!(under(false, stale_lease(9999, false)), Decision::Leave);
+        assert_eq!(under(false, fenced(alive("a"))), Decision::Return);
         assert_eq!(extra_delay(FailoverSpec::default()), Some(s(0)));
     }
 
     #[test]
     fn a_fenced_node_gets_pods_again_once_it_is_back_for_a_while() {
         let others = [alive("b"), alive("c")];
-        let back = NodeView {
-            is_fenced: true,
-            heard_for: s(15),
-            ..alive("a")
+        let back = |heard_s: u64, lease_s: u64, is_ready: bool| NodeView {
+            heard_for: s(heard_s),
+            ..fenced(stale_lease(lease_s, is_ready))
         };
-        assert_eq!(one(back.clone(), &others), Decision::Return);
+        assert_eq!(one(back(15, 5, true), &others), Decision::Return);
         for (node, why) in [
-            (
-                NodeView {
-                    heard_for: s(14),
-                    ..back.clone()
-                },
-                "old mounts may be there",
-            ),
-            (
-                NodeView {
-                    is_ready: false,
-                    ..back.clone()
-                },
-                "the kubelet is not ready",
-            ),
-            (
-                NodeView {
-                    lease_age: s(12),
-                    ..back
-                },
-                "the kubelet is silent",
-            ),
+            (back(14, 5, true), "old mounts may be there"),
+            (back(15, 5, false), "the kubelet is not ready"),
+            (back(15, 12, true), "the kubelet is silent"),
         ] {
             assert_eq!(one(node, &others), Decision::Leave, "{why}");
         }

@@ -97,13 +97,12 @@ async fn hooks(pre: &str, on_error: &str) -> (Hooks, Shared) {
 }
 
 fn started(world: &Shared, command: &str) -> usize {
-    world
-        .lock()
-        .unwrap()
-        .started
-        .iter()
-        .filter(|url| url.contains(command))
-        .count()
+    let world = world.lock().unwrap();
+    world.started.iter().filter(|url| url.contains(command)).count()
+}
+
+async fn in_time<T>(future: impl Future<Output = T>) -> T {
+    timeout(TIMEOUT, future).await.unwrap()
 }
 
 async fn until_resumed(world: &Shared, count: usize) {
@@ -121,9 +120,7 @@ async fn all_first_commands_of_a_run_share_one_deadline() {
         let budget: Budget = hooks.budget();
         // The next PVCs of the run are left for its retry.
         for failure in [first, Some(true)] {
-            let result: Result<Quiesced> = timeout(TIMEOUT, hooks.before("shop", &["data"], &budget))
-                .await
-                .unwrap();
+            let result: Result<Quiesced> = in_time(hooks.before("shop", &["data"], &budget)).await;
             assert_eq!(result.err().map(|error| error.to_string().contains(TOO_LATE)), failure);
         }
         assert_eq!(started(&world, "pause"), 1);
@@ -136,15 +133,11 @@ async fn all_first_commands_of_a_run_share_one_deadline() {
 async fn second_commands_run_after_the_deadline_and_are_not_waited_for() {
     let (hooks, world) = hooks("[]", "fail").await;
     let quiesced: Quiesced = hooks.before("shop", &["data"], &Budget::new(TIMEOUT)).await.unwrap();
-    timeout(TIMEOUT, hooks.after(quiesced, &Budget::new(Duration::ZERO)))
+    in_time(hooks.after(quiesced, &Budget::new(Duration::ZERO)))
         .await
-        .unwrap()
         .unwrap();
     until_resumed(&world, 12).await;
-    timeout(TIMEOUT, Box::pin(hooks.recover_in("shop")))
-        .await
-        .unwrap()
-        .unwrap();
+    in_time(Box::pin(hooks.recover_in("shop"))).await.unwrap();
     assert_eq!(started(&world, "resume"), 12, "recovery leaves them alone");
 }
 

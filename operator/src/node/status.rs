@@ -206,15 +206,13 @@ mod tests {
     #[test]
     fn each_state_of_an_engine_has_its_reason() {
         let reason = |seen: &ObservedNode| findings(seen)[0].reason;
-        assert_eq!(reason(&seen(Ok(engine(NodeState::Ready, "ok")))), "Serving");
-        assert_eq!(
-            reason(&seen(Ok(engine(NodeState::Uninitialised, "ok")))),
-            "WaitingForCluster"
-        );
-        assert_eq!(
-            reason(&seen(Ok(engine(NodeState::Ready, "failed: I/O error")))),
-            "DiskFailed"
-        );
+        for (state, disk_state, expected) in [
+            (NodeState::Ready, "ok", "Serving"),
+            (NodeState::Uninitialised, "ok", "WaitingForCluster"),
+            (NodeState::Ready, "failed: I/O error", "DiskFailed"),
+        ] {
+            assert_eq!(reason(&seen(Ok(engine(state, disk_state)))), expected);
+        }
         assert_eq!(reason(&seen(Err("refused".to_owned()))), "EngineSilent");
         let mut broken = seen(Err(String::new()));
         broken.pod.as_mut().unwrap().problem = Some("no io_uring".to_owned());

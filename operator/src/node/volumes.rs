@@ -277,37 +277,26 @@ mod tests {
 
     #[test]
     fn an_attached_volume_is_found_by_the_names_that_drivers_give() {
-        let csi = |handle: &str| json!({"csi": {"driver": "other", "volumeHandle": handle}});
-        let nothing = json!({});
-        for (handle, told, device, why) in [
-            (
-                "vol-0a1b2c3d4e",
-                &nothing,
-                device("nvme1n1", 7, "vol0a1b2c3d4e", ""),
-                "a serial number",
-            ),
-            (
-                "projects/p/zones/z/disks/pvc-11-22-33",
-                &nothing,
-                device("sdb", 7, "", "/dev/disk/by-id/google-pvc-11-22-33"),
-                "the last part of a handle",
-            ),
-            (
-                "af2d6f3e-1111-4222-8333-444455556666",
-                &nothing,
-                device("vdb", 7, "af2d6f3e-1111-4222-8", ""),
-                "a serial number that is cut off",
-            ),
-            (
-                "x",
-                &json!({"devicePath": "/dev/vdc"}),
-                device("vdc", 7, "", ""),
-                "what the attacher told",
-            ),
-        ] {
-            let words = said(&volume("pv", "5Gi", &csi(handle)), told, device);
+        let assert_found = |why: &str, handle: &str, told: &Value, device: Device| {
+            let source = json!({"csi": {"driver": "other", "volumeHandle": handle}});
+            let words = said(&volume("pv", "5Gi", &source), told, device);
             assert!(words.starts_with("is volume pv"), "{why}: '{words}'");
-        }
+        };
+        let nothing = json!({});
+
+        let nvme = device("nvme1n1", 7, "vol0a1b2c3d4e", "");
+        assert_found("a serial number", "vol-0a1b2c3d4e", &nothing, nvme);
+
+        let handle = "projects/p/zones/z/disks/pvc-11-22-33";
+        let linked = device("sdb", 7, "", "/dev/disk/by-id/google-pvc-11-22-33");
+        assert_found("the last part of a handle", handle, &nothing, linked);
+
+        let handle = "af2d6f3e-1111-4222-8333-444455556666";
+        let virtio = device("vdb", 7, "af2d6f3e-1111-4222-8", "");
+        assert_found("a serial number that is cut off", handle, &nothing, virtio);
+
+        let told = json!({"devicePath": "/dev/vdc"});
+        assert_found("what the attacher told", "x", &told, device("vdc", 7, "", ""));
     }
 
     #[test]

@@ -138,15 +138,10 @@ mod tests {
             applicant.installed().map(Files::len)
         };
         let granted = json!({annotation(BUNDLE): "a bundle"});
-        assert_eq!(
-            files(json!({}), json!({"waiting": {"reason": "PodInitializing"}})),
-            None
-        );
+        let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
+        assert_eq!(files(json!({}), waiting("PodInitializing")), None);
         assert_eq!(files(granted.clone(), json!({"running": {}})), Some(1));
-        assert_eq!(
-            files(granted, json!({"waiting": {"reason": "CrashLoopBackOff"}})),
-            Some(0)
-        );
+        assert_eq!(files(granted, waiting("CrashLoopBackOff")), Some(0));
     }
 
     #[test]

@@ -78,6 +78,10 @@ impl Node {
         rotation::first_certificate(&pair).unwrap().to_owned()
     }
 
+    fn standing(&self, authority: &Authority) -> Standing {
+        authority.standing(self.certificate().as_bytes(), &engine())
+    }
+
     fn key(&self) -> PublicKey {
         PublicKey::of_certificate(&self.certificate()).unwrap()
     }
@@ -99,10 +103,7 @@ fn each_pod_and_each_boot_has_a_new_key_and_starts_without_the_operator() {
     let ((mut operator, authority), mut node): ((Own, Authority), Node) = (operator(""), Node::new());
     assert!(!node.host.is_usable(), "the first engine waits");
     node.ask(&mut operator, Step::Trust);
-    assert_eq!(
-        authority.standing(node.certificate().as_bytes(), &engine()),
-        Standing::Good
-    );
+    assert_eq!(node.standing(&authority), Standing::Good);
     for restart in [Node::replace_pod, Node::reboot] {
         let before: String = node.certificate();
         node.ask(&mut operator, Step::Forget);
@@ -131,10 +132,7 @@ fn a_certificate_is_renewed_even_if_the_kubelet_has_lost_the_request() {
     node.request.clear();
     node.ask(&mut operator, Step::Forget);
     assert!(node.certificate() != first && node.key() == key);
-    assert_eq!(
-        authority.standing(node.certificate().as_bytes(), &engine()),
-        Standing::Good
-    );
+    assert_eq!(node.standing(&authority), Standing::Good);
 }
 
 #[test]

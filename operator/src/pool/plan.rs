@@ -354,37 +354,26 @@ mod tests {
 
     #[test]
     fn a_listed_name_claims_no_second_device() {
-        let counts = |plan: Plan| (plan.claims.len(), plan.blocked.len());
+        let counts = |names: &[&str], nodes: &[StorageNode], bound: &[DeviceBinding]| {
+            let plan = plan_for(names, nodes, bound);
+            (plan.claims.len(), plan.blocked.len())
+        };
+        let sdb = |node: &str, id: &str, is_claimed: bool| machine(node, &[("sdb", id, is_claimed)]);
         for [old, new] in [["old", "new"], ["", ""]] {
-            assert_eq!(
-                counts(plan_for(&["sdb"], &machine("1", &[("sdb", old, false)]), &[])),
-                (1, 0)
-            );
-            let bound: &[DeviceBinding] = &plan_for(&["sdb"], &machine("1", &[("sdb", old, true)]), &[]).bindings;
-            let swapped = || machine("1", &[("sdb", new, false), ("sdc", old, true)]);
-            let replaced = |id: &str| machine(id, &[("sdb", new, false)]);
-            assert_eq!(counts(plan_for(&["sdb"], &swapped(), bound)), (0, 1));
-            assert_eq!(
-                counts(plan_for(&["sdb"], &swapped(), &[])),
-                (0, 1),
-                "the pool was recreated"
-            );
-            assert_eq!(counts(plan_for(&["sdb"], &replaced("1"), bound)), (0, 1));
-            assert_eq!(
-                counts(plan_for(&["sdb"], &replaced("2"), bound)),
-                (1, 0),
-                "another machine"
-            );
+            assert_eq!(counts(&["sdb"], &sdb("1", old, false), &[]), (1, 0));
+            let bound: &[DeviceBinding] = &plan_for(&["sdb"], &sdb("1", old, true), &[]).bindings;
+            let swapped = machine("1", &[("sdb", new, false), ("sdc", old, true)]);
+            let replaced = |id: &str| sdb(id, new, false);
+            assert_eq!(counts(&["sdb"], &swapped, bound), (0, 1));
+            assert_eq!(counts(&["sdb"], &swapped, &[]), (0, 1), "the pool was recreated");
+            assert_eq!(counts(&["sdb"], &replaced("1"), bound), (0, 1));
+            assert_eq!(counts(&["sdb"], &replaced("2"), bound), (1, 0), "another machine");
             let extended = machine("1", &[("sdb", old, true), ("sdc", new, false)]);
-            assert_eq!(counts(plan_for(&["sdc"], &extended, bound)), (1, 0), "another name");
+            assert_eq!(counts(&["sdc"], &extended, bound), (1, 0), "another name");
         }
-        let bound: &[DeviceBinding] = &plan_for(&["sdb"], &machine("1", &[("sdb", "old", true)]), &[]).bindings;
-        assert_eq!(
-            counts(plan_for(&["sdb"], &machine("1", &[("sdb", "old", false)]), bound)),
-            (1, 0),
-            "wiped"
-        );
-        let other = machine("1", &[("sdb", "new", false)]);
-        assert_eq!(counts(plan_for(&["sdb", "disk/by-id/new"], &other, bound)), (1, 0));
+        let bound: &[DeviceBinding] = &plan_for(&["sdb"], &sdb("1", "old", true), &[]).bindings;
+        assert_eq!(counts(&["sdb"], &sdb("1", "old", false), bound), (1, 0), "wiped");
+        let other = sdb("1", "new", false);
+        assert_eq!(counts(&["sdb", "disk/by-id/new"], &other, bound), (1, 0));
     }
 }

@@ -206,16 +206,19 @@ mod tests {
     use super::*;
     use crate::crds::ClaimedDevice;
 
-    fn reasons(plan: &Plan, pool: Option<Pool>) -> [&'static str; 2] {
-        let seen = ObservedPool {
+    fn seen() -> ObservedPool {
+        ObservedPool {
             nodes: Vec::new(),
             members: 3,
-        };
+        }
+    }
+
+    fn reasons(plan: &Plan, pool: Option<Pool>) -> [&'static str; 2] {
         let applied = Applied {
             pool,
             ..Applied::default()
         };
-        let findings = findings(&seen, plan, &applied);
+        let findings = findings(&seen(), plan, &applied);
         [findings[0].reason, findings[1].reason]
     }
 
@@ -227,17 +230,13 @@ mod tests {
             largest_volume_bytes: 1 << 30,
             ..Pool::default()
         };
-        let seen = ObservedPool {
-            nodes: Vec::new(),
-            members: 3,
-        };
         let reason = |pools: &[Pool]| {
             let applied = Applied {
                 pool: Some(pools[0].clone()),
                 nodes_needed: crate::pool::nodes_beside_witnesses(&pools[0].name, pools),
                 ..Applied::default()
             };
-            usable(&seen, &Plan::default(), &applied).reason
+            usable(&seen(), &Plan::default(), &applied).reason
         };
         assert_eq!(reason(&[pool("default", 2), pool("witness", 1)]), "Usable");
         assert_eq!(reason(&[pool("witness", 1)]), "Usable");

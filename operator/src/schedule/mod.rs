@@ -288,18 +288,14 @@ mod tests {
 
     #[test]
     fn a_schedule_is_late_by_its_own_times() {
-        assert_eq!(due("@weekly", None, false), Some(at("06T00:00:00")));
-        assert_eq!(due("@weekly", Some("06T00:00:01"), false), Some(at("13T00:00:00")));
-        assert_eq!(
-            due("@weekly", Some("05T23:59:59"), false),
-            Some(at("13T00:00:00")),
-            "dated by a slow clock"
-        );
-        assert_eq!(
-            due("@hourly", Some("01T03:00:00"), false),
-            Some(at("01T13:00:00")),
-            "an older claim"
-        );
+        for (times, last_success, expected, why) in [
+            ("@weekly", None, "06T00:00:00", "it has never run"),
+            ("@weekly", Some("06T00:00:01"), "13T00:00:00", "it has run once"),
+            ("@weekly", Some("05T23:59:59"), "13T00:00:00", "dated by a slow clock"),
+            ("@hourly", Some("01T03:00:00"), "01T13:00:00", "an older claim"),
+        ] {
+            assert_eq!(due(times, last_success, false), Some(at(expected)), "{why}");
+        }
         assert_eq!(due("@hourly", Some("02T03:00:00"), true), None);
         assert_eq!(due("often", None, false), Some(at("01T12:00:00")));
     }

@@ -200,18 +200,12 @@ mod tests {
     async fn a_revert_must_name_all_cairn_pvcs_that_a_pod_writes() {
         let both: [&str; 2] = ["data-db-0", "wal-db-0"];
         let templates: [Value; 2] = ["data", "wal"].map(|name| json!({"metadata": {"name": name}}));
+        let deployment = json!({"template": {"spec": pod_spec(both, false)}});
+        let set = json!({"replicas": 0, "volumeClaimTemplates": templates});
         for writer in [
             object("v1", "Pod", &pod_spec(both, false)),
-            object(
-                "apps/v1",
-                "Deployment",
-                &json!({"template": {"spec": pod_spec(both, false)}}),
-            ),
-            object(
-                "apps/v1",
-                "StatefulSet",
-                &json!({"replicas": 0, "volumeClaimTemplates": templates}),
-            ),
+            object("apps/v1", "Deployment", &deployment),
+            object("apps/v1", "StatefulSet", &set),
         ] {
             assert!(is_refused(vec![writer.clone()], None, &both[..1]).await, "{writer}");
             assert!(!is_refused(vec![writer.clone()], None, &both).await, "{writer}");
@@ -231,11 +225,8 @@ mod tests {
             (Some("apps/v1"), false),
             (None, false),
         ] {
-            assert_eq!(
-                is_refused(Vec::new(), owner, &["data-db-0"]).await,
-                expected,
-                "{owner:?}"
-            );
+            let refused = is_refused(Vec::new(), owner, &["data-db-0"]).await;
+            assert_eq!(refused, expected, "{owner:?}");
         }
     }
 
@@ -253,25 +244,18 @@ mod tests {
     async fn a_writer_counts_while_none_of_its_pods_runs() {
         let spec: Value = pod_spec(["data-db-0", "wal-db-0"], false);
         let template = json!({"template": {"spec": spec}});
+        let cron_job = json!({"jobTemplate": {"spec": template}});
+        let replica_set = object("apps/v1", "ReplicaSet", &template);
         for (writer, expected) in [
             (finished(object("v1", "Pod", &spec), "Succeeded"), true),
             (finished(object("v1", "Pod", &spec), "Failed"), true),
             (object("batch/v1", "Job", &template), true),
-            (
-                object("batch/v1", "CronJob", &json!({"jobTemplate": {"spec": template}})),
-                true,
-            ),
-            (object("apps/v1", "ReplicaSet", &template), true),
-            (
-                owned(object("apps/v1", "ReplicaSet", &template), "Deployment", "2"),
-                false,
-            ),
+            (object("batch/v1", "CronJob", &cron_job), true),
+            (replica_set.clone(), true),
+            (owned(replica_set, "Deployment", "2"), false),
         ] {
-            assert_eq!(
-                is_refused(vec![writer.clone()], None, &["data-db-0"]).await,
-                expected,
-                "{writer}"
-            );
+            let refused = is_refused(vec![writer.clone()], None, &["data-db-0"]).await;
+            assert_eq!(refused, expected, "{writer}");
         }
     }
 
@@ -288,11 +272,8 @@ mod tests {
             (own(object("v1", "Pod", &spec)), false),
         ] {
             let owner: Option<&str> = Some("postgresql.cnpg.io/v1");
-            assert_eq!(
-                is_refused(vec![writer.clone()], owner, &["data-db-0"]).await,
-                expected,
-                "{writer}"
-            );
+            let refused = is_refused(vec![writer.clone()], owner, &["data-db-0"]).await;
+            assert_eq!(refused, expected, "{writer}");
         }
     }
 }

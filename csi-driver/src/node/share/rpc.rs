@@ -470,17 +470,9 @@ mod tests {
         let (mut stream, mut record): (&[u8], Record) = (&bytes, Record::default());
         record.read(&mut stream).await.unwrap();
         assert_eq!(record.bytes(), &bytes[..16]);
-        assert_eq!(
-            record.read(&mut stream).await.unwrap_err().kind(),
-            io::ErrorKind::UnexpectedEof
-        );
-        assert!(
-            record
-                .read(&mut &[0xff; 4][..])
-                .await
-                .unwrap_err()
-                .to_string()
-                .contains("exceeds")
-        );
+        let cut_off = record.read(&mut stream).await.unwrap_err();
+        assert_eq!(cut_off.kind(), io::ErrorKind::UnexpectedEof);
+        let too_long = record.read(&mut &[0xff; 4][..]).await.unwrap_err();
+        assert!(too_long.to_string().contains("exceeds"));
     }
 }

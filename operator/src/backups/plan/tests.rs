@@ -43,13 +43,24 @@ fn backups(volume: &str, last: u64) -> Vec<Listed> {
         .collect()
 }
 
+/// The backups of both claims.
+fn both(last: u64) -> Vec<Listed> {
+    [backups("a", last), backups("b", last)].concat()
+}
+
+/// Derives a plan again after its inputs were changed.
+fn replanned(plan: Plan) -> Plan {
+    let known = (plan.owner, plan.subjects);
+    Plan::new(&plan.schedule, plan.calendar, plan.claims, known, plan.now)
+}
+
 fn days(ids: &[&BackupId]) -> Vec<u64> {
     ids.iter().map(|id| id.sequence).collect()
 }
 
 #[test]
 fn only_its_own_expire_and_neither_the_last_verified_one_nor_half_a_group() {
-    let mut all: Vec<Listed> = [backups("a", 4), backups("b", 4)].concat();
+    let mut all: Vec<Listed> = both(4);
     assert_eq!(days(&plan("here", 4).expired(&all)), [1, 2, 1, 2]);
     assert!(plan("elsewhere", 4).own(&all).is_empty());
     all[4].is_damaged = true;
@@ -97,7 +108,7 @@ fn backups_that_lack_blocks_push_no_complete_one_out() {
 
 #[test]
 fn nothing_of_a_volume_or_its_group_expires_while_its_replicas_differ() {
-    let (mut plan, all): (Plan, Vec<Listed>) = (plan("here", 4), [backups("a", 4), backups("b", 4)].concat());
+    let (mut plan, all): (Plan, Vec<Listed>) = (plan("here", 4), both(4));
     plan.differing.insert("a".to_owned());
     assert!(plan.expired(&all).is_empty());
     plan.schedule.spec.together = false;
@@ -115,24 +126,12 @@ fn a_restore_is_due_a_week_after_the_last_one() {
 
 #[test]
 fn a_group_is_backed_up_again_when_a_member_falls_asleep_or_wakes() {
-    let all: Vec<Listed> = [backups("a", 4), backups("b", 4)].concat();
+    let all: Vec<Listed> = both(4);
     for (asleep, lacking) in [([false, true], 1), ([false, false], 2), ([true, true], 0)] {
-        let Plan {
-            schedule,
-            calendar,
-            mut claims,
-            now,
-            ..
-        } = plan("here", 4);
-        [claims[0].is_asleep, claims[1].is_asleep] = asleep;
-        claims[1].since = now;
-        let after = Plan::new(
-            &schedule,
-            calendar,
-            claims,
-            (BackupOwner::new("here", "shop", 0), Arc::default()),
-            now,
-        );
+        let mut before = plan("here", 4);
+        [before.claims[0].is_asleep, before.claims[1].is_asleep] = asleep;
+        before.claims[1].since = before.now;
+        let after = replanned(before);
         assert_eq!(
             (after.lacking(&all).len(), after.is_all_asleep),
             (lacking, lacking == 0)
@@ -143,19 +142,14 @@ fn a_group_is_backed_up_again_when_a_member_falls_asleep_or_wakes() {
 #[test]
 fn no_schedule_that_the_schema_accepts_panics_hangs_or_expires_the_newest_backup() {
     crate::decoding::extremes::survives(|schedules: &[BackupSchedule]| {
-        let all: Vec<Listed> = [backups("a", 9), backups("b", 9)].concat();
+        let all: Vec<Listed> = both(9);
         for schedule in schedules {
             let (mut schedule, usual): (BackupSchedule, Plan) = (schedule.clone(), plan("here", 9));
             schedule.metadata = usual.schedule.metadata;
             let calendar: Calendar =
                 Calendar::new(&schedule.spec.schedule, schedule.spec.time_zone.as_deref()).unwrap_or(usual.calendar);
-            let plan = Plan::new(
-                &schedule,
-                calendar,
-                usual.claims,
-                (usual.owner, usual.subjects),
-                usual.now,
-            );
+            let known = (usual.owner, usual.subjects);
+            let plan = Plan::new(&schedule, calendar, usual.claims, known, usual.now);
             assert!(!days(&plan.expired(&all)).contains(&9));
             assert!(days(&plan.unverified(&all)).iter().all(|day| *day == 9));
         }
@@ -210,7 +204,7 @@ fn a_newcomer_has_its_whole_group_backed_up_once() {
 
 #[test]
 fn claims_that_were_backed_up_apart_get_one_instant_when_a_pod_joins_them() {
-    let (mut plan, all) = (plan_of_pod(4), [backups("a", 4), backups("b", 4)].concat());
+    let (mut plan, all) = (plan_of_pod(4), both(4));
     plan.subjects = Subjects::with(&all[4].id, Subject::default())
         .and(&all[9].id, Subject::default())
         .into();
@@ -304,15 +298,8 @@ fn claims_stay_a_group_while_their_pod_is_away() {
 fn the_rest_of_a_pods_claims_is_backed_up_again_when_one_falls_asleep() {
     let (mut usual, all) = (plan_of_pod(4), backups("a", 4));
     (usual.claims[1].is_asleep, usual.claims[1].since) = (true, usual.now);
-    let subjects = Subjects::with(&all[4].id, subject(&["a", "b"])).into();
-    let plan = Plan::new(
-        &usual.schedule,
-        usual.calendar,
-        usual.claims,
-        (usual.owner, subjects),
-        usual.now,
-    );
-    assert_eq!(plan.lacking(&all).len(), 1);
+    usual.subjects = Subjects::with(&all[4].id, subject(&["a", "b"])).into();
+    assert_eq!(replanned(usual).lacking(&all).len(), 1);
 }
 
 #[test]
@@ -320,15 +307,11 @@ fn a_weak_hash_counts_only_with_the_namespace_in_the_manifest() {
     let (mut plan, mut all) = (plan("here", 0), backups("a", 0));
     all[0].id.name = format!("nightly-{}-19700101-000000", hash("here/shop"));
     for (namespace, count) in [("shop", 1), ("colliding", 0)] {
-        let namespace = namespace.to_owned();
-        plan.subjects = Subjects::with(
-            &all[0].id,
-            Subject {
-                namespace,
-                ..Subject::default()
-            },
-        )
-        .into();
+        let noted = Subject {
+            namespace: namespace.to_owned(),
+            ..Subject::default()
+        };
+        plan.subjects = Subjects::with(&all[0].id, noted).into();
         assert_eq!(plan.own(&all).len(), count);
     }
 }
@@ -338,7 +321,7 @@ fn a_backup_replaces_one_that_retention_can_delete() {
     let replaces = |last: u64, lock_days: u32| {
         let mut plan: Plan = plan_of_pod(last + 1);
         plan.schedule.spec.lock_days = lock_days;
-        plan.replaces(&[backups("a", last), backups("b", last)].concat(), &plan.claims)
+        plan.replaces(&both(last), &plan.claims)
     };
     assert_eq!([replaces(0, 0), replaces(1, 0), replaces(1, 30)], [false, true, false]);
 }

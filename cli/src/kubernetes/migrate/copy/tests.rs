@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -13,23 +13,21 @@ use super::tree::{SETTLED_AFTER_S, Tree};
 use super::{Pass, device};
 
 fn sh(dir: &Path, script: &str) {
-    assert!(
-        Command::new("sh")
-            .args(["-ec", script])
-            .current_dir(dir)
-            .status()
-            .unwrap()
-            .success(),
-        "{script}"
-    );
+    let status = Command::new("sh").args(["-ec", script]).current_dir(dir).status();
+    assert!(status.unwrap().success(), "{script}");
+}
+
+/// A directory in which the script has run, and the paths of the source `s` and the target `t` in it.
+fn prepared(script: &str) -> (tempfile::TempDir, PathBuf, PathBuf) {
+    let dir = tempfile::tempdir().unwrap();
+    sh(dir.path(), script);
+    let [source, target] = ["s", "t"].map(|name| dir.path().join(name));
+    (dir, source, target)
 }
 
 #[test]
 fn the_last_pass_finds_every_change_and_reads_little_else() {
-    let dir = tempfile::tempdir().unwrap();
-    let [source, target] = ["s", "t"].map(|name| dir.path().join(name));
-    sh(
-        dir.path(),
+    let (dir, source, target) = prepared(
         "mkdir -p s/a s/b t/stale outside; echo safe >outside/f; cd s
         head -c 3000000 /dev/urandom >large; echo 1 >a/f; echo 2 >b/f; echo 3 >sly; echo 4 >one; ln one two
         touch -d @1000 a/f b/f sly one; ln -s ../outside link; seq 999 >shrinks; echo >'-go ne'; mkfifo pipe",
@@ -62,28 +60,19 @@ fn the_last_pass_finds_every_change_and_reads_little_else() {
 
 #[test]
 fn a_writer_during_the_last_pass_fails_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let [source, target] = ["s", "t"].map(|name| dir.path().join(name));
-    sh(dir.path(), "mkdir s t; echo 1 >s/f; touch -d @1000 s/f");
+    let (_dir, source, target) = prepared("mkdir s t; echo 1 >s/f; touch -d @1000 s/f");
     let meddle = |what: &str, _: u64, _: u64| {
         if what == "verifying" {
             sh(&source, "echo 2 >f; touch -d @1000 f");
         }
     };
-    assert!(
-        Tree::new(&source, &target)
-            .pass(Pass::Last, &meddle)
-            .unwrap_err()
-            .to_string()
-            .contains("the copy of f differs")
-    );
+    let error = Tree::new(&source, &target).pass(Pass::Last, &meddle).unwrap_err();
+    assert!(error.to_string().contains("the copy of f differs"));
 }
 
 #[test]
 fn a_backup_that_rsync_has_made_keeps_its_attributes() {
-    let dir = tempfile::tempdir().unwrap();
-    let [source, target] = ["s", "t"].map(|name| dir.path().join(name));
-    sh(dir.path(), "mkdir s t; echo 1 >s/f");
+    let (_dir, source, target) = prepared("mkdir s t; echo 1 >s/f");
     let (name, value): (&str, &[u8]) = ("user.rsync.%stat", b"100644 0,0 5:6");
     setxattr(source.join("f"), name, value, XattrFlags::empty()).unwrap();
     Tree::new(&source, &target).pass(Pass::Last, &|_, _, _| {}).unwrap();
@@ -94,9 +83,7 @@ fn a_backup_that_rsync_has_made_keeps_its_attributes() {
 
 #[test]
 fn root_copies_trusted_attributes_and_device_nodes() {
-    let dir = tempfile::tempdir().unwrap();
-    let [source, target] = ["s", "t"].map(|name| dir.path().join(name));
-    sh(dir.path(), "mkdir -p s/layer t; mknod s/whiteout c 0 0");
+    let (_dir, source, target) = prepared("mkdir -p s/layer t; mknod s/whiteout c 0 0");
     assert!(super::attributes::sees_trusted(&target));
     let name: &str = "trusted.overlay.opaque";
     setxattr(source.join("layer"), name, b"y", XattrFlags::empty()).unwrap();
@@ -107,9 +94,7 @@ fn root_copies_trusted_attributes_and_device_nodes() {
 
 #[test]
 fn an_inode_flag_is_dropped_only_on_request() {
-    let dir = tempfile::tempdir().unwrap();
-    let [source, target] = ["s", "t"].map(|name| dir.path().join(name));
-    sh(dir.path(), "mkdir s t; echo 1 >s/f");
+    let (_dir, source, target) = prepared("mkdir s t; echo 1 >s/f");
     let file = File::open(source.join("f")).unwrap();
     ioctl_setflags(&file, ioctl_getflags(&file).unwrap() | IFlags::NODUMP).unwrap();
     let mut tree = Tree::new(&source, &target);
@@ -121,15 +106,9 @@ fn an_inode_flag_is_dropped_only_on_request() {
 
 #[test]
 fn a_device_stays_thin_and_must_fit() {
-    let dir = tempfile::tempdir().unwrap();
-    let [source, target] = ["s", "t"].map(|name| dir.path().join(name));
-    sh(dir.path(), "truncate -s 40M s; echo end >>s; echo stale >t");
-    assert!(
-        device(&source, &target, &|_, _, _| {})
-            .unwrap_err()
-            .to_string()
-            .contains("only 6")
-    );
+    let (dir, source, target) = prepared("truncate -s 40M s; echo end >>s; echo stale >t");
+    let error = device(&source, &target, &|_, _, _| {}).unwrap_err();
+    assert!(error.to_string().contains("only 6"));
     sh(dir.path(), "truncate -r s t");
     device(&source, &target, &|_, _, _| {}).unwrap();
     sh(dir.path(), "cmp s t");
