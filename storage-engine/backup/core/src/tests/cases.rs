@@ -100,11 +100,7 @@ fn any_damage_is_named_and_the_next_backup_is_whole() {
             flip(&bytes, last),
         ][harm]
             .take();
-        scene
-            .world
-            .state()
-            .objects
-            .extend(left.map(|left| (key.clone(), (left.into(), 0))));
+        scene.put_back(Objects::from_iter(left.map(|left| (key.clone(), (left.into(), 0)))));
         let found: Result<()> = scene.repository.verify(&first.id, &first.manifest, &|_| {});
         assert!(
             matches!(&found, Err(Error::Damaged { key: named, .. }) if *named == key),

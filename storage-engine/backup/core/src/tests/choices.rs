@@ -16,11 +16,7 @@ fn back_up(scene: &Scene, name: &str, (cluster, volume, snapshot): (&str, u64, u
     };
     request.subject.cluster = cluster.to_owned();
     request.subject.snapshot = format!("{cluster}/{volume}/{snapshot}/1");
-    scene
-        .repository
-        .back_up(&request, &source, &mut || Ok(scene.world.new_id()))
-        .unwrap()
-        .id
+    scene.submit(&request, &source).unwrap().id
 }
 
 #[test]

@@ -28,6 +28,12 @@ fn make_old(scene: &Scene) {
     }
 }
 
+fn delete(scene: &Scene, backups: &[Committed]) {
+    for made in backups {
+        scene.repository.delete(&made.id).unwrap();
+    }
+}
+
 fn delete_as_before(scene: &Scene, id: &BackupId) {
     for key in [id.key("sessions"), id.manifest()] {
         scene.repository.store.delete(&key).wait().unwrap();
@@ -123,9 +129,7 @@ fn a_deletion_record_beside_a_manifest_releases_nothing() {
 fn a_deletion_stays_on_record_while_its_objects_are_hidden() {
     for (hidden, deleted) in [(0, 3), (1, 3), (2, 1)] {
         let (scene, made) = three();
-        made[..deleted]
-            .iter()
-            .for_each(|made| scene.repository.delete(&made.id).unwrap());
+        delete(&scene, &made[..deleted]);
         let own = |kind: &str| format!("{kind}/{}/", made[0].id.session);
         let folders: [Vec<String>; 3] = [
             vec!["packs/".to_owned()],
@@ -135,9 +139,7 @@ fn a_deletion_stays_on_record_while_its_objects_are_hidden() {
         let away: Objects = folders[hidden].iter().flat_map(|folder| scene.take(folder)).collect();
         scene.collect();
         scene.put_back(away);
-        made[deleted..]
-            .iter()
-            .for_each(|made| scene.repository.delete(&made.id).unwrap());
+        delete(&scene, &made[deleted..]);
         assert_eq!(
             (scene.collect().unaccounted_bytes, scene.count("packs/")),
             (0, 0),
@@ -176,10 +178,7 @@ fn a_backup_avoids_condemned_packs_even_of_its_base() {
         let key = format!("generations/{}", scene.world.new_id());
         scene.repository.create_record(&key, &condemned, None).unwrap();
         let source = Pair(&scene.volume, scene.base.as_ref());
-        let made: Committed = scene
-            .repository
-            .back_up(&source.request(), &source, &mut || Ok(scene.world.new_id()))
-            .unwrap();
+        let made: Committed = scene.submit(&source.request(), &source).unwrap();
         assert_eq!(condemned.touches(&made.manifest), mutation.is_some());
     }
 }

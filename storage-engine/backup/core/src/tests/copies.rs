@@ -274,22 +274,30 @@ impl Run {
     }
 }
 
+/// Kills the west's download of a round at each of its requests in turn. `check` also gets both clusters' contents from
+/// before the round, and the number of the request.
+pub(super) fn after_each_killed_download(check: impl Fn(&Run, [[Content; 2]; 2], u64)) {
+    for life in 1.. {
+        let run = Run::synced(2);
+        run.write("east", 100);
+        let rounds = SITES.map(|site| run.contents(site));
+        run.step("east").unwrap();
+        let followed = run.killed_at(life, |run| run.step("west"));
+        check(&run, rounds, life);
+        if followed.is_ok() {
+            break;
+        }
+    }
+}
+
 /// The first violation, and the number of promotions.
 fn simulate(seed: u64, mutation: Option<Mutation>) -> (Option<String>, usize) {
     let run: &Run = &Run::leased(seed, if seed.is_multiple_of(2) { 30 } else { 0 });
     let workers: usize = 2 + run.pick(3);
-    run.world.state().running = (0..workers).collect();
-    std::thread::scope(|scope| {
-        for client in 0..workers {
-            scope.spawn(move || {
-                SEEDED.set(mutation);
-                drop(run.world.await_turn(client));
-                let ended = catch_unwind(AssertUnwindSafe(|| run.work(client)));
-                run.world.leave(client);
-                assert!(ended.is_ok(), "seed {seed}");
-            });
-        }
-    });
+    assert!(
+        run.world.run(workers, mutation, &|client| run.work(client)),
+        "seed {seed}"
+    );
     if catch_unwind(AssertUnwindSafe(|| run.finish())).is_err() {
         // A seeded mistake may also show in that the clusters never agree again.
         assert!(mutation.is_some(), "seed {seed}");
@@ -350,38 +358,23 @@ fn a_failback_writes_only_what_either_side_has_changed() {
 
 #[test]
 fn a_release_gives_a_whole_round_wherever_the_download_was_killed() {
-    for life in 1.. {
-        let run = Run::synced(2);
-        run.write("east", 100);
-        let rounds: [[Content; 2]; 2] = SITES.map(|site| run.contents(site));
-        run.step("east").unwrap();
-        let followed = run.killed_at(life, |run| run.step("west"));
+    after_each_killed_download(|run, rounds, life| {
         run.world.state().objects.clear();
         for disk in run.clusters().disks.values_mut() {
             disk.snapshots.retain(|name, _| !name.ends_with(".partial"));
         }
         release(&run.model("west", 0), &volumes()).unwrap();
         assert!(rounds.contains(&run.contents("west")), "killed at request {life}");
-        if followed.is_ok() {
-            break;
-        }
-    }
+    });
 }
 
 #[test]
 fn a_release_gives_the_round_that_the_status_shows_once_a_killed_worker_is_back() {
-    for life in 1.. {
-        let run = Run::synced(2);
-        run.write("east", 100);
-        run.step("east").unwrap();
-        let followed = run.killed_at(life, |run| run.step("west"));
+    after_each_killed_download(|run, _, life| {
         run.step("west").unwrap();
         release(&run.model("west", 0), &volumes()).unwrap();
         assert!(run.contents("west") == run.contents("east"), "killed at request {life}");
-        if followed.is_ok() {
-            break;
-        }
-    }
+    });
 }
 
 #[test]

@@ -9,11 +9,7 @@ use crate::format::ObjectId;
 
 /// The keys of three packs of one block each, which a sample would hardly meet.
 fn small_packs(scene: &mut Scene) -> [String; 3] {
-    (0..256).for_each(|block: u16| {
-        scene
-            .volume
-            .write(usize::from(block) * 2..usize::from(block) * 2 + 1, 0);
-    });
+    (0..256).for_each(|even: usize| scene.volume.write(even * 2..even * 2 + 1, 0));
     scene.back_up().unwrap();
     [1, 201, 401].map(|block| ObjectId(scene.change(block).id.session, 0).pack())
 }

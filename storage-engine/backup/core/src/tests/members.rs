@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::copies::{Run, settings};
+use super::copies::{Run, after_each_killed_download, settings};
 use super::sites::{Disk, Model, content, roles};
 use crate::replication::{DIVERGED_PREFIX, Journal, Phase, Replicator, Role, Settings};
 use crate::{Error, Result};
@@ -117,11 +117,7 @@ fn a_creation_that_another_worker_has_overtaken_dismisses_no_member() {
 
 #[test]
 fn a_standby_that_has_missed_the_promotion_stays_fenced_wherever_its_download_was_killed() {
-    for life in 1.. {
-        let run = Run::synced(2);
-        run.write("east", 100);
-        run.step("east").unwrap();
-        let followed = run.killed_at(life, |run| run.step("west"));
+    after_each_killed_download(|run, _, life| {
         while run.world.state().land_late_request() {}
         let key: (&str, String) = ("west", "wal".to_owned());
         let binned: Disk = run.clusters().disks.remove(&key).unwrap();
@@ -133,11 +129,8 @@ fn a_standby_that_has_missed_the_promotion_stays_fenced_wherever_its_download_wa
             assert!(matches!(run.at("west", 0, request), Err(Error::Locked(_))), "{life}");
         }
         let role: Role = roles(&run.world).pop().unwrap();
-        assert!(wal(&run, "west").token.is_some() && role.phase == Phase::Primary);
-        if followed.is_ok() {
-            break;
-        }
-    }
+        assert!(wal(run, "west").token.is_some() && role.phase == Phase::Primary);
+    });
 }
 
 fn has_diverged(run: &Run, site: &'static str) -> bool {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::volume::{Pair, Volume, restore};
 use super::world::World;
-use crate::backup::Committed;
+use crate::backup::{Committed, Request};
 use crate::collect::Collected;
 use crate::format::BackupId;
 use crate::{Pin, Repository, Result};
@@ -34,11 +34,14 @@ impl Scene {
         }
     }
 
+    pub(super) fn submit(&self, request: &Request, source: &Pair<'_>) -> Result<Committed> {
+        self.repository
+            .back_up(request, source, &mut || Ok(self.world.new_id()))
+    }
+
     pub(super) fn back_up(&mut self) -> Result<Committed> {
         let source = Pair(&self.volume, self.base.as_ref());
-        let made: Committed = self
-            .repository
-            .back_up(&source.request(), &source, &mut || Ok(self.world.new_id()))?;
+        let made: Committed = self.submit(&source.request(), &source)?;
         self.base = Some((made.id.clone(), self.volume.clone()));
         self.volume.write(0..0, 0);
         Ok(made)

@@ -4,14 +4,13 @@
 //! ever meets damage, and in the end nothing is left that no backup needs. `CAIRN_BACKUP_SEEDS` asks for more seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 
 use super::volume::{Pair, Volume, read_by_chunks, restore};
 use super::world::World;
 use crate::backup::Request;
 use crate::format::{BackupId, Generation, Manifest, Origin};
-use crate::mutation::{Mutation, SEEDED};
+use crate::mutation::Mutation;
 use crate::receipts::{deletion, receipt};
 use crate::{Error, Pin, Repository, Result};
 
@@ -185,20 +184,8 @@ fn simulate(seed: u64, mutation: Option<Mutation>) -> (Vec<String>, u64) {
         locks: seed.is_multiple_of(4),
         odds: if seed.is_multiple_of(3) { 3 } else { 12 },
     };
-    run.world.state().running = (0..4).collect();
-    std::thread::scope(|scope| {
-        for client in 0..4 {
-            scope.spawn(move || {
-                SEEDED.set(mutation);
-                drop(run.world.await_turn(client));
-                let ended = catch_unwind(AssertUnwindSafe(|| {
-                    if client < 2 { run.work(client) } else { run.tidy(client) }
-                }));
-                run.world.leave(client);
-                assert!(ended.is_ok(), "seed {seed}");
-            });
-        }
-    });
+    let work = |client: usize| if client < 2 { run.work(client) } else { run.tidy(client) };
+    assert!(run.world.run(4, mutation, &work), "seed {seed}");
     let requests: u64 = run.world.state().now;
     (run.finish(), requests)
 }

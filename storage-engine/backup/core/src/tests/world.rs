@@ -2,6 +2,7 @@
 //! The request of one that dies is lost, carried out, or carried out much later; others may be repeated.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use cairn_history::rng::Rng;
 
 use crate::collect::Collection;
 use crate::format::{Id, Manifest, RecoveryKey, RepositoryKey, TOMBSTONE};
+use crate::mutation::{Mutation, SEEDED};
 use crate::store::{Object, Span};
 use crate::{Error, IdleCheck, Pending, Repository, Result, Store};
 
@@ -177,13 +179,29 @@ impl World {
         }
     }
 
-    pub(super) fn await_turn(&self, client: usize) -> MutexGuard<'_, State> {
+    /// Runs `work` for each client on a thread of its own, and returns whether none has panicked.
+    pub(super) fn run(&self, clients: usize, mutation: Option<Mutation>, work: &(dyn Fn(usize) + Sync)) -> bool {
+        self.state().running = (0..clients).collect();
+        let live = |client: usize| {
+            SEEDED.set(mutation);
+            drop(self.await_turn(client));
+            let ended = catch_unwind(AssertUnwindSafe(|| work(client)));
+            self.leave(client);
+            ended.is_ok()
+        };
+        std::thread::scope(|scope| {
+            let threads = Vec::from_iter((0..clients).map(|client| scope.spawn(move || live(client))));
+            threads.into_iter().all(|thread| thread.join().unwrap())
+        })
+    }
+
+    fn await_turn(&self, client: usize) -> MutexGuard<'_, State> {
         self.changed
             .wait_while(self.state(), |state| state.turn != client)
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn leave(&self, client: usize) {
+    fn leave(&self, client: usize) {
         let mut state = self.state();
         state.running.retain(|other| *other != client);
         state.lives.remove(&client);

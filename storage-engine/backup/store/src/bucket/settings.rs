@@ -175,43 +175,27 @@ mod tests {
 
     #[test]
     fn urls_are_read_as_people_write_them() {
-        for (text, endpoint, url, prefix) in [
-            ("http://[::1]:7070/b", None, "http://[::1]:7070/b/", ""),
-            (
-                "HTTPS://Store.example/b//x/y/",
-                None,
-                "https://store.example/b/",
-                "x/y/",
-            ),
-            ("s3://b/x", None, "https://s3.r.amazonaws.com/b/", "x/"),
-            ("S3://b", Some("http://store.example/"), "http://store.example/b/", ""),
-            (
-                "https://b.s3.r.amazonaws.com/x",
-                None,
-                "https://b.s3.r.amazonaws.com/",
-                "x/",
-            ),
-            (
-                "https://bucket.vpce-1.s3.r.vpce.amazonaws.com/b/x",
-                None,
-                "https://bucket.vpce-1.s3.r.vpce.amazonaws.com/b/",
-                "x/",
-            ),
-            (
-                "GS://b/x",
-                Some("http://store.example/"),
-                "https://storage.googleapis.com/b/",
-                "x/",
-            ),
-            (
-                "https://a.blob.core.windows.net/c/x",
-                None,
-                "https://a.blob.core.windows.net/c/",
-                "x/",
-            ),
-        ] {
+        let check = |text: &str, endpoint: Option<&str>, url: &str, prefix: &str| {
             let bucket = Bucket::parse(Provider::of(text), text, "r", endpoint).unwrap();
             assert_eq!((bucket.url.as_str(), bucket.prefix.as_str()), (url, prefix));
+        };
+        let endpoint = Some("http://store.example/");
+        check("http://[::1]:7070/b", None, "http://[::1]:7070/b/", "");
+        check(
+            "HTTPS://Store.example/b//x/y/",
+            None,
+            "https://store.example/b/",
+            "x/y/",
+        );
+        check("s3://b/x", None, "https://s3.r.amazonaws.com/b/", "x/");
+        check("S3://b", endpoint, "http://store.example/b/", "");
+        check("GS://b/x", endpoint, "https://storage.googleapis.com/b/", "x/");
+        for url in [
+            "https://b.s3.r.amazonaws.com/",
+            "https://bucket.vpce-1.s3.r.vpce.amazonaws.com/b/",
+            "https://a.blob.core.windows.net/c/",
+        ] {
+            check(&format!("{url}x"), None, url, "x/");
         }
         for text in ["b", "ftp://h/b", "http://h", "http://h/b/a b", "http://me:hidden@h/b"] {
             assert!(

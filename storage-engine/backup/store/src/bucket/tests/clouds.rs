@@ -3,25 +3,15 @@
 use bytes::Bytes;
 use cairn_backup_core::store::{Object, Span};
 use cairn_backup_core::{Error, Result, Store};
-use tokio::runtime::Runtime;
 
 use super::{
-    Answer, Behaviour, BucketStore, Objects, Provider, Request, TIMEOUT, error, keeps_a_pack, listen, place, sound,
+    Answer, Behaviour, BucketStore, Objects, Provider, Request, TIMEOUT, error, keeps_a_pack, listen, open, sound,
     spoil_first_pack,
 };
 use crate::probe;
 
 fn with(provider: Provider, behaviour: Behaviour, test: impl FnOnce(BucketStore)) {
-    let path: &str = if provider == Provider::Azure {
-        "account/bucket"
-    } else {
-        "bucket"
-    };
-    let ((bucket, key), runtime) = (
-        place(provider, &format!("http://{}/{path}", listen(behaviour))),
-        Runtime::new().unwrap(),
-    );
-    test(BucketStore::open(bucket, key, TIMEOUT, runtime.handle().clone()).unwrap());
+    open(provider, TIMEOUT, behaviour, |store| test(store.unwrap()));
 }
 
 fn google(objects: &mut Objects, mut request: Request) -> Answer {

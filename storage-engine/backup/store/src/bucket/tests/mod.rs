@@ -193,8 +193,9 @@ fn place(provider: Provider, url: &str) -> (Bucket, Credentials) {
     )
 }
 
-fn with_timeout(timeout: Duration, behaviour: Behaviour, test: impl FnOnce(Result<BucketStore>)) {
-    let (bucket, credentials) = place(Provider::S3, &format!("http://{}/bucket", listen(behaviour)));
+fn open(provider: Provider, timeout: Duration, behaviour: Behaviour, test: impl FnOnce(Result<BucketStore>)) {
+    let account: &str = if provider == Provider::Azure { "/account" } else { "" };
+    let (bucket, credentials) = place(provider, &format!("http://{}{account}/bucket", listen(behaviour)));
     let runtime = Runtime::new().unwrap();
     test(BucketStore::open(
         bucket,
@@ -205,7 +206,7 @@ fn with_timeout(timeout: Duration, behaviour: Behaviour, test: impl FnOnce(Resul
 }
 
 fn with(behaviour: Behaviour, test: impl FnOnce(BucketStore)) {
-    with_timeout(TIMEOUT, behaviour, |store| test(store.unwrap()));
+    open(Provider::S3, TIMEOUT, behaviour, |store| test(store.unwrap()));
 }
 
 /// More than one piece of an upload.
@@ -305,13 +306,10 @@ fn the_first_request_is_repeated_and_redirects_are_followed() {
 
 #[test]
 fn an_unresponsive_store_fails_after_the_timeout() {
-    with_timeout(
-        Duration::from_secs(1),
-        |_, _| Answer::Silence,
-        |store| {
-            assert!(matches!(store, Err(Error::Unavailable(why)) if why.contains("does not answer")));
-        },
-    );
+    let silent: Behaviour = |_, _| Answer::Silence;
+    open(Provider::S3, Duration::from_secs(1), silent, |store| {
+        assert!(matches!(store, Err(Error::Unavailable(why)) if why.contains("does not answer")));
+    });
 }
 
 #[test]
