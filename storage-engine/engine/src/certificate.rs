@@ -105,6 +105,8 @@ mod tests {
 
     use super::*;
     use crate::config::Overrides;
+    use crate::fakes::certify;
+    use crate::tests::assert_fails;
 
     fn config(dir: &Path, name: &str) -> Config {
         let text = format!(
@@ -122,17 +124,13 @@ mod tests {
     fn an_engine_with_its_authority_s_key_renews_its_certificate_when_a_third_is_left() {
         let dir = tempfile::tempdir().unwrap();
         create_authority(&config(dir.path(), "a"), "prod").unwrap();
-        let error = create_authority(&config(dir.path(), "a"), "prod").unwrap_err();
-        assert!(error.to_string().contains("already exists"), "{error}");
+        assert_fails(create_authority(&config(dir.path(), "a"), "prod"), "already exists");
         let config = config(dir.path(), "a");
         let tls = config.tls.expect("the files are found");
         assert!(!renew(&tls).unwrap(), "it is new");
         let identity: Identity = "prod/engine/a".parse().unwrap();
         let authority = Authority::load(&tls.paths.authority, tls.authority_key.as_ref().unwrap()).unwrap();
-        let old = authority.issue(&identity, 0).unwrap();
-        tls.paths
-            .write(&old.certificate, &old.key, authority.certificate())
-            .unwrap();
+        certify(&authority, "prod/engine/a", 0, &tls.paths);
         assert!(renew(&tls).unwrap());
         let renewed = pem::text(&tls.paths.certificate).unwrap();
         assert_eq!(authority.standing(renewed.as_bytes(), &identity), Standing::Good);
@@ -161,8 +159,7 @@ mod tests {
         install(DAYS, &both);
         assert!(!renew(&tls).unwrap());
         install(0, new.certificate());
-        let refusal: String = renew(&tls).unwrap_err().to_string();
-        assert!(refusal.contains("belongs to none"), "{refusal}");
+        assert_fails(renew(&tls), "belongs to none");
         install(0, &both);
         pem::write_private(tls.authority_key.as_ref().unwrap(), &new_key).unwrap();
         assert!(renew(&tls).unwrap());

@@ -1,4 +1,5 @@
 //! Disks that exist in memory only, and a meta group that commits at once: for tests of everything around them.
+//! Also the fixtures that the tests of several modules share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -17,6 +18,7 @@ use cairn_core::event::{
 };
 use cairn_core::membership::Membership;
 use cairn_reactor::{LinkTls, Opening};
+use cairn_tls::{Authority, Paths};
 use rustls::ServerConnection;
 
 use crate::config::DiskConfig;
@@ -35,6 +37,25 @@ const NO_SCRUB: ScrubStatus = ScrubStatus {
     last: None,
     next_in: None,
 };
+
+/// Issues a certificate for `who`, and writes it with its key and the CA's certificate.
+pub(crate) fn certify(authority: &Authority, who: &str, days: u32, paths: &Paths) {
+    let issued = authority.issue(&who.parse().unwrap(), days).unwrap();
+    paths
+        .write(&issued.certificate, &issued.key, authority.certificate())
+        .unwrap();
+}
+
+/// The label of a new disk. The ids of its cluster and node repeat one byte, and 0 gives the nil id.
+pub(crate) fn disk_label(cluster: u8, node: u8) -> DiskLabel {
+    DiskLabel {
+        regions: 1,
+        disk: DiskId::random(),
+        cluster: ClusterId::from_bytes([cluster; 16]),
+        node: NodeId::from_bytes([node; 16]),
+        size_bytes: SIZE_BYTES,
+    }
+}
 
 fn answer(inquiry: Inquiry) -> CommandReply {
     match inquiry {
@@ -315,15 +336,8 @@ impl World {
 
     /// Formats a disk.
     pub(crate) fn format(&self, path: &Path) {
-        let label = DiskLabel {
-            regions: 1,
-            disk: DiskId::random(),
-            cluster: ClusterId::NIL,
-            node: NodeId::NIL,
-            size_bytes: SIZE_BYTES,
-        };
         let disk = FakeDisk {
-            label,
+            label: disk_label(0, 0),
             groups: BTreeMap::new(),
             observer: None,
             delivered: None,

@@ -215,16 +215,10 @@ fn agreed(claimed: &[&(PathBuf, DiskLabel)]) -> Result<Option<(ClusterId, NodeId
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fakes::disk_label;
 
     fn label(path: &str, cluster: u8, node: u8) -> (PathBuf, DiskLabel) {
-        let label = DiskLabel {
-            regions: 1,
-            disk: DiskId::random(),
-            cluster: ClusterId::from_bytes([cluster; 16]),
-            node: NodeId::from_bytes([node; 16]),
-            size_bytes: 1 << 30,
-        };
-        (path.into(), label)
+        (path.into(), disk_label(cluster, node))
     }
 
     fn identity(cluster: u8, node: u8) -> Identity {

@@ -338,54 +338,36 @@ mod tests {
 
     #[test]
     fn values_out_of_range_are_named_with_their_rule() {
-        for (text, parts) in [
-            (LEAST.replace("\"a\"", "\"A_1\""), ["`name`", "A_1"]),
-            (format!("{LEAST}memory = \"1MiB\"\n"), ["disk.memory", "8 MiB"]),
-            (format!("{LEAST}memory = \"lots\"\n"), ["disk.memory", "lots"]),
-            (format!("{LEAST}scrub_rate = \"1KiB\"\n"), ["disk.scrub_rate", "64 KiB"]),
-            (format!("{LEAST}scrub_rate = \"fast\"\n"), ["disk.scrub_rate", "fast"]),
+        let check = |text: &str, parts: [&str; 2]| {
+            let message = refusal(text);
+            for part in parts {
+                assert!(message.contains(part), "{part} not in: {message}");
+            }
+        };
+        check(&LEAST.replace("\"a\"", "\"A_1\""), ["`name`", "A_1"]);
+        check(&LEAST.replace("name = \"a\"", ""), ["`name`", "unique"]);
+        check(&format!("host = \"a:1\"\n{LEAST}"), ["`host`", "without a port"]);
+        for (added, key, part) in [
+            ("memory = \"1MiB\"", "disk.memory", "8 MiB"),
+            ("memory = \"lots\"", "disk.memory", "lots"),
+            ("scrub_rate = \"1KiB\"", "disk.scrub_rate", "64 KiB"),
+            ("scrub_rate = \"fast\"", "disk.scrub_rate", "fast"),
             (
-                format!("{LEAST}map_memory = \"1KiB\"\n"),
-                ["disk.map_memory", "it must be 256 KiB to 1 TiB, or 0"],
+                "map_memory = \"1KiB\"",
+                "disk.map_memory",
+                "it must be 256 KiB to 1 TiB, or 0",
             ),
-            (
-                format!("{LEAST}flatten_rate = \"1KiB\"\n"),
-                ["disk.flatten_rate", "64 KiB"],
-            ),
-            (
-                format!("{LEAST}warning_percent = 95\n"),
-                ["disk.warning_percent", "95 and 90"],
-            ),
-            (
-                format!("{LEAST}alarm_percent = 100\n"),
-                ["disk.alarm_percent", "from 1 to 99"],
-            ),
-            (
-                format!("{LEAST}[control]\nlisten = \"localhost:1\"\n"),
-                ["control.listen", "localhost:1"],
-            ),
-            (
-                format!("{LEAST}[nbd]\nconnections_max = 0\n"),
-                ["nbd.connections_max", "'0'"],
-            ),
-            (format!("{LEAST}[log]\nlevel = \"loud\"\n"), ["log.level", "loud"]),
-            (format!("{LEAST}[log]\nformat = \"xml\"\n"), ["xml", "human"]),
-            (
-                format!("{LEAST}[[disk]]\npath = \"/tmp/a.disk\"\n"),
-                ["disk.path", "twice"],
-            ),
-            (
-                format!("{LEAST}[control]\nseeds = [\"10.0.0:1\"]\n"),
-                ["control.seeds", "10.0.0:1"],
-            ),
-            (format!("host = \"a:1\"\n{LEAST}"), ["`host`", "without a port"]),
-            (LEAST.replace("name = \"a\"", ""), ["`name`", "unique"]),
+            ("flatten_rate = \"1KiB\"", "disk.flatten_rate", "64 KiB"),
+            ("warning_percent = 95", "disk.warning_percent", "95 and 90"),
+            ("alarm_percent = 100", "disk.alarm_percent", "from 1 to 99"),
+            ("[control]\nlisten = \"localhost:1\"", "control.listen", "localhost:1"),
+            ("[nbd]\nconnections_max = 0", "nbd.connections_max", "'0'"),
+            ("[log]\nlevel = \"loud\"", "log.level", "loud"),
+            ("[log]\nformat = \"xml\"", "xml", "human"),
+            ("[[disk]]\npath = \"/tmp/a.disk\"", "disk.path", "twice"),
+            ("[control]\nseeds = [\"10.0.0:1\"]", "control.seeds", "10.0.0:1"),
         ] {
-            let message = refusal(&text);
-            assert!(
-                parts.iter().all(|part| message.contains(part)),
-                "{parts:?} not in: {message}"
-            );
+            check(&format!("{LEAST}{added}\n"), [key, part]);
         }
     }
 

@@ -92,6 +92,8 @@ mod tests {
     use cairn_tls::{Authority, Paths};
 
     use super::*;
+    use crate::fakes::certify;
+    use crate::tests::assert_fails;
 
     #[test]
     fn a_member_is_renamed_only_by_its_certificate_or_else_its_configuration() {
@@ -106,12 +108,7 @@ mod tests {
             config.store_name().unwrap();
             Ok::<_, ConfigError>(config.name)
         };
-        assert!(
-            start("x", Some("my_host"))
-                .unwrap_err()
-                .to_string()
-                .contains("CAIRN_NODE_NAME")
-        );
+        assert_fails(start("x", Some("my_host")), "CAIRN_NODE_NAME");
         assert_eq!(start("x", Some("first")).unwrap(), "first");
         assert_eq!(start("x", Some("Storage01")).unwrap(), "storage01");
 
@@ -121,20 +118,12 @@ mod tests {
         assert_eq!(start("b", Some("b")).unwrap(), "b");
 
         let (authority, _) = Authority::create("prod").unwrap();
-        let certify = |name: &str| {
-            let issued = authority
-                .issue(&format!("prod/engine/{name}").parse().unwrap(), 1)
-                .unwrap();
-            let paths = Paths::in_folder(&folder.path().join("tls"));
-            paths
-                .write(&issued.certificate, &issued.key, authority.certificate())
-                .unwrap();
-        };
-        certify("b");
+        let paths = Paths::in_folder(&folder.path().join("tls"));
+        certify(&authority, "prod/engine/b", 1, &paths);
         assert_eq!(start("c", None).unwrap(), "b");
         fs::remove_file(folder.path().join(FILE)).unwrap();
         assert_eq!(start("x", Some("c")).unwrap(), "b");
-        certify("c");
+        certify(&authority, "prod/engine/c", 1, &paths);
         assert_eq!(start("x", Some("c")).unwrap(), "c");
     }
 }

@@ -422,30 +422,25 @@ async fn wait(engine: &Engine, disk: DiskId) -> api::Disk {
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::ids::{ClusterId, NodeId};
     use cairn_catalogue::samples::{disk, record, run, sample};
     use cairn_catalogue::{Command, PlacementCommand};
 
     use super::*;
+    use crate::fakes::disk_label;
 
     #[test]
     fn a_disk_that_was_taken_out_is_not_offered_again() {
         let mut view: Catalogue = sample(3);
         let shown = |view: &Catalogue| {
-            let label = DiskLabel {
+            let label = Some(DiskLabel {
                 disk: disk(4),
-                cluster: ClusterId::NIL,
-                node: NodeId::NIL,
-                size_bytes: 1 << 30,
-                regions: 1,
+                ..disk_label(0, 0)
+            });
+            let device = Device {
+                label,
+                ..Device::default()
             };
-            message(
-                view,
-                Device {
-                    label: Some(label),
-                    ..Device::default()
-                },
-            )
+            message(view, device)
         };
         run(&mut view, &Command::RegisterNode(record(4))).unwrap();
         run(&mut view, &PlacementCommand::EmptyDisk(disk(4)).into()).unwrap();

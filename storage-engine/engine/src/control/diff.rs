@@ -273,35 +273,27 @@ mod tests {
         let wanted = check(&catalogue, volume, &request("old", "new", 4096)).unwrap();
         assert_eq!((wanted.from.is_some(), wanted.lba), (true, Lba(1)));
         assert_eq!(check(&catalogue, volume, &request("", "old", 8192)).unwrap().from, None);
-        for (from, to, first, words) in [
+        for (asked, words) in [
             (
-                "new",
-                "old",
-                0,
+                request("new", "old", 0),
                 "'old' of volume 'v' is older than 'new': name the earlier one first",
             ),
             (
-                "old",
-                "new",
-                4097,
+                request("old", "new", 4097),
                 "first_byte is '4097': it must be a multiple of 4096, such as 4096",
             ),
             (
-                "old",
-                "new",
-                12288,
+                request("old", "new", 12288),
                 "first_byte is '12288': snapshot 'new' of volume 'v' ends at 8192",
             ),
-            ("none", "new", 0, "there is no snapshot 'none' of volume 'v'"),
-            ("old", "none", 0, "there is no snapshot 'none' of volume 'v'"),
+            (request("none", "new", 0), "there is no snapshot 'none' of volume 'v'"),
+            (request("old", "none", 0), "there is no snapshot 'none' of volume 'v'"),
             (
-                "old",
-                "coming",
-                0,
+                request("old", "coming", 0),
                 "'coming' of volume 'v' is not made yet: ask again when",
             ),
         ] {
-            let refused = check(&catalogue, volume, &request(from, to, first)).unwrap_err();
+            let refused = check(&catalogue, volume, &asked).unwrap_err();
             assert!(refused.message().contains(words), "{refused}");
         }
     }

@@ -150,39 +150,17 @@ mod tests {
     #[test]
     fn a_node_s_age_is_believed_where_no_clock_can_have_changed_it() {
         let clock = |seconds: u64| SystemTime::UNIX_EPOCH + s(seconds);
-        let day = 86_400;
-        for (first, device, now, uptime, age, why) in [
-            (0, 3, 5000, 5000, Age::SinceStart, "made with the first ones"),
-            (
-                0,
-                3,
-                20_000 * day,
-                60,
-                Age::SinceStart,
-                "the clock was put right after both",
-            ),
-            (0, 4000, 5000, 5000, Age::Known(s(1000)), "made later"),
-            (
-                0,
-                4000,
-                20_000 * day,
-                5000,
-                Age::Unknown,
-                "the clock was put right after it was made",
-            ),
-            (
-                0,
-                20_000 * day,
-                20_000 * day + 40,
-                60,
-                Age::Known(s(40)),
-                "the clock was put right before",
-            ),
-            (9000, 8000, 7000, 5000, Age::Unknown, "the clock went back"),
-        ] {
-            let found = Age::from_times(Some(clock(first)), clock(device), clock(now), s(uptime));
-            assert_eq!(found, age, "{why}");
-        }
+        let age = |first: u64, device: u64, now: u64, uptime: u64| {
+            Age::from_times(Some(clock(first)), clock(device), clock(now), s(uptime))
+        };
+        let corrected = 20_000 * 86_400;
+        assert_eq!(age(0, 3, 5000, 5000), Age::SinceStart, "made with the first ones");
+        assert_eq!(age(0, 4000, 5000, 5000), Age::Known(s(1000)), "made later");
+        assert_eq!(age(9000, 8000, 7000, 5000), Age::Unknown, "the clock went back");
+        // The clock was corrected after both were made, after the device was made, and before that.
+        assert_eq!(age(0, 3, corrected, 60), Age::SinceStart);
+        assert_eq!(age(0, 4000, corrected, 5000), Age::Unknown);
+        assert_eq!(age(0, corrected, corrected + 40, 60), Age::Known(s(40)));
     }
 
     #[test]

@@ -81,6 +81,17 @@ impl Machine {
     }
 }
 
+/// Each device's finding contains the expected words, and is empty only if they are.
+#[track_caller]
+fn assert_findings(found: &[(String, String)], expected: &[(&str, &str)]) {
+    assert_eq!(found.len(), expected.len(), "{found:?}");
+    for ((name, finding), (device, part)) in found.iter().zip(expected) {
+        assert_eq!(name, device);
+        assert_eq!(finding.is_empty(), part.is_empty(), "{name}: '{finding}'");
+        assert!(finding.contains(*part), "{name}: '{finding}'");
+    }
+}
+
 fn nobody() -> Own {
     Own {
         identity: Identity {
@@ -197,14 +208,7 @@ async fn what_is_in_use_or_holds_something_is_named() {
         ("sdi", "holds unknown data"),
         ("sdj", "has no device node"),
     ];
-    assert_eq!(problems.len(), expected.len(), "{problems:?}");
-    for ((name, problem), (device, part)) in problems.iter().zip(expected) {
-        assert_eq!(name, device);
-        assert!(
-            problem.contains(part) && problem.is_empty() == part.is_empty(),
-            "{name}: '{problem}'"
-        );
-    }
+    assert_findings(&problems, &expected);
 }
 
 #[tokio::test]
@@ -349,14 +353,7 @@ async fn a_blank_device_may_be_somebody_s_if_it_has_just_come_or_is_made_for_vol
         ("sdc", "Fibre Channel"),
         ("zd16", "another storage system"),
     ];
-    assert_eq!(there_from_the_start.len(), expected.len());
-    for ((name, doubt), (device, part)) in there_from_the_start.iter().zip(expected) {
-        assert_eq!(name, device);
-        assert!(
-            doubt.contains(part) && doubt.is_empty() == part.is_empty(),
-            "{name}: '{doubt}'"
-        );
-    }
+    assert_findings(&there_from_the_start, &expected);
     for (name, doubt) in attached_just_now {
         assert!(!doubt.is_empty(), "{name} was not there a moment ago");
     }

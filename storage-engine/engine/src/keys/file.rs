@@ -214,6 +214,7 @@ impl KeyService for KeyFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::assert_fails;
 
     const ONE: &str = "0101010101010101010101010101010101010101010101010101010101010101";
     const TWO: &str = "0202020202020202020202020202020202020202020202020202020202020202";
@@ -245,23 +246,10 @@ mod tests {
             "a nonce is used once"
         );
         std::fs::write(&keys.path, format!("main 2 {TWO}\n")).unwrap();
-        let gone = keys.unwrap(&old).await.unwrap_err().to_string();
-        assert!(gone.contains("no version 1 of key 'main'"), "{gone}");
+        assert_fails(keys.unwrap(&old).await, "no version 1 of key 'main'");
         let relabelled = WrappedKey { version: 2, ..old };
-        assert!(
-            keys.unwrap(&relabelled)
-                .await
-                .unwrap_err()
-                .to_string()
-                .contains("does not open")
-        );
-        assert!(
-            keys.wrap("none", b"")
-                .await
-                .unwrap_err()
-                .to_string()
-                .contains("openssl rand")
-        );
+        assert_fails(keys.unwrap(&relabelled).await, "does not open");
+        assert_fails(keys.wrap("none", b"").await, "openssl rand");
     }
 
     #[tokio::test]

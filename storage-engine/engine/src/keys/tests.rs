@@ -14,6 +14,7 @@ use super::endpoint::Endpoint;
 use super::fake_vault::{Shared, TOKEN, TOKEN_FULL, lock, serve};
 use super::vault::VaultConfig;
 use super::{KeyError, KeyFile, KeyService, Keyring, Rewrapped, TokenLife, Vault};
+use crate::tests::assert_fails;
 
 fn owner(volume: u64) -> Owner {
     Owner {
@@ -77,8 +78,7 @@ async fn check_service(ring: &Keyring, rotate: impl FnOnce()) {
     let key = mark_of(ring, 2, &one).await;
     assert_ne!(key, mark_of(ring, 3, &two).await, "every volume has a key of its own");
 
-    let swapped = ring.open(owner(4), &one).await.unwrap_err().to_string();
-    assert!(swapped.contains("is that of volume 2 of cluster"), "{swapped}");
+    assert_fails(ring.open(owner(4), &one).await, "is that of volume 2 of cluster");
     let mut tampered = one.clone();
     let last = tampered.bytes.len() - 1;
     tampered.bytes[last] ^= 1;
@@ -163,8 +163,7 @@ async fn keys_move_from_one_service_to_another() {
     };
     assert_eq!(moved.service, ServiceKind::Vault);
     assert_eq!(mark_of(&both, 2, &moved).await, mark_of(&before, 2, &wrapped).await);
-    let missing = before.open(owner(2), &moved).await.unwrap_err().to_string();
-    assert!(missing.contains("[encryption.vault]"), "{missing}");
+    assert_fails(before.open(owner(2), &moved).await, "[encryption.vault]");
     let missing = Keyring::default().create(owner(2), None).await.unwrap_err().to_string();
     for place in ["[encryption] section", "spec.encryption of the StorageCluster"] {
         assert!(missing.contains(place), "{missing}");
@@ -181,8 +180,10 @@ async fn what_rewraps_to_another_key_is_not_taken() {
     let stranger = cairn_crypto::DataKey::from_bytes(&std::array::from_fn(|i| u8::try_from(i).unwrap())).unwrap();
     let envelope = cairn_crypto::Envelope::new(owner(2), &stranger);
     lock(&shared).swaps = Some(envelope.expose().to_vec());
-    let refused = ring.rewrap(owner(2), &wrapped, None).await.unwrap_err().to_string();
-    assert!(refused.contains("another key: nothing was changed"), "{refused}");
+    assert_fails(
+        ring.rewrap(owner(2), &wrapped, None).await,
+        "another key: nothing was changed",
+    );
 }
 
 #[tokio::test]
@@ -213,14 +214,7 @@ async fn vault_is_asked_again_while_that_may_help_and_no_longer() {
         "{denied}"
     );
     std::fs::remove_file(directory.path().join("token")).unwrap();
-    assert!(
-        vault
-            .current_version("main")
-            .await
-            .unwrap_err()
-            .to_string()
-            .contains("token_file")
-    );
+    assert_fails(vault.current_version("main").await, "token_file");
 }
 
 #[tokio::test]
@@ -257,13 +251,7 @@ async fn an_open_volume_does_not_need_its_key_service() {
         bytes: Vec::new(),
         ..wrapped
     };
-    assert!(
-        ring.open(owner(2), &erased)
-            .await
-            .unwrap_err()
-            .to_string()
-            .contains("erased")
-    );
+    assert_fails(ring.open(owner(2), &erased).await, "erased");
 }
 
 /// Whatever is printed of a keyring, no key is in it.

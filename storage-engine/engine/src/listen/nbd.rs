@@ -377,18 +377,14 @@ async fn while_connected<S: AsyncRead + Unpin, T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::assert_fails;
 
     #[tokio::test]
     async fn a_stale_socket_is_replaced_and_a_live_one_or_a_file_is_not() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("deep/nbd.sock");
         let first = bind_unix(&path).unwrap();
-        assert!(
-            bind_unix(&path)
-                .unwrap_err()
-                .to_string()
-                .contains("another process listens")
-        );
+        assert_fails(bind_unix(&path), "another process listens");
         drop(first);
         drop(bind_unix(&path).unwrap());
         std::fs::remove_file(&path).unwrap();

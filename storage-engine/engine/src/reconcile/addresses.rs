@@ -387,20 +387,14 @@ mod tests {
             book.peers(&catalogue)[&disk(1)].address,
             catalogue.nodes[&node(1)].data_address
         );
-        catalogue
-            .nodes
-            .update(node(2), |node| node.data_address = "10.0.0.7:7401".to_owned())
-            .unwrap();
-        assert_eq!(book.peers(&catalogue)[&disk(2)].address, "10.0.0.7:7401");
-        catalogue
-            .nodes
-            .update(node(2), |node| node.data_address.clone_from(&old))
-            .unwrap();
-        assert_eq!(
-            book.peers(&catalogue)[&disk(2)].address,
-            old,
-            "what is old stays forgotten"
-        );
+        // What was heard stays forgotten when the old address returns.
+        for address in ["10.0.0.7:7401", &old] {
+            catalogue
+                .nodes
+                .update(node(2), |node| address.clone_into(&mut node.data_address))
+                .unwrap();
+            assert_eq!(book.peers(&catalogue)[&disk(2)].address, address);
+        }
         for address in ["10.0.0.9:7401", &old] {
             book.hear(&catalogue.nodes[&node(2)], address.to_owned());
             assert_eq!(book.peers(&catalogue)[&disk(2)].address, address);

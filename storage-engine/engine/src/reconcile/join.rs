@@ -225,22 +225,14 @@ fn check_newcomer(engine: &Engine, catalogue: &Catalogue) -> Result<(), Status> 
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::ids::DiskId;
-
     use super::*;
-    use crate::disks::DiskLabel;
+    use crate::fakes::disk_label;
 
     #[test]
     fn only_disks_of_one_node_of_the_cluster_give_an_identity() {
         let owner = |disks: &[(u8, u8)]| {
             let device = |(cluster, node): &(u8, u8)| Device {
-                label: Some(DiskLabel {
-                    regions: 1,
-                    disk: DiskId::random(),
-                    cluster: ClusterId::from_bytes([*cluster; 16]),
-                    node: NodeId::from_bytes([*node; 16]),
-                    size_bytes: 1 << 30,
-                }),
+                label: Some(disk_label(*cluster, *node)),
                 ..Device::default()
             };
             let devices: Vec<Device> = disks.iter().map(device).chain([Device::default()]).collect();

@@ -148,6 +148,7 @@ mod tests {
     use cairn_tls::{Authority, Paths};
 
     use super::*;
+    use crate::fakes::certify;
 
     #[test]
     fn a_client_must_name_this_cluster_or_be_allowed_to_name_nothing() {
@@ -179,10 +180,7 @@ mod tests {
         let paths = Paths::in_folder(folder.path());
         let (authority, _) = Authority::create("prod").unwrap();
         let issue = |days: u32| {
-            let issued = authority.issue(&"prod/engine/a".parse().unwrap(), days).unwrap();
-            paths
-                .write(&issued.certificate, &issued.key, authority.certificate())
-                .unwrap();
+            certify(&authority, "prod/engine/a", days, &paths);
             let chain = pem::certificates(&paths.certificate).unwrap();
             Validity::of(&chain[0]).map(|validity| validity.ends_unix_s)
         };

@@ -3,18 +3,15 @@
 use cairn_api::control as api;
 use tonic::{Code, Response, Status};
 
-use super::Bench;
 use super::replacement::until;
+use super::{Bench, creation};
 
 impl Bench {
     async fn create_near(&self, name: &str, near: &[&str]) -> Result<api::Volume, Status> {
         let request = api::CreateVolumeRequest {
-            name: name.to_owned(),
-            size_bytes: 1 << 20,
-            replicas: 1,
             near: near.iter().map(|name| (*name).to_owned()).collect(),
             near_only: true,
-            ..api::CreateVolumeRequest::default()
+            ..creation(name, 1 << 20, 1)
         };
         self.client(1).create_volume(request).await.map(Response::into_inner)
     }

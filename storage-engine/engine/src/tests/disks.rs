@@ -8,7 +8,7 @@ use cairn_api::control as api;
 use cairn_client::{Client, Engines, Failure, Kind};
 use tonic::{Code, Response, Status};
 
-use super::Bench;
+use super::{Bench, assert_refusal, creation};
 
 async fn add(bench: &Bench, number: usize, path: &Path, pool: &str) -> Result<api::Disk, Status> {
     let request = api::AddDiskRequest {
@@ -52,11 +52,8 @@ async fn pools(bench: &Bench) -> Vec<(String, u32)> {
 
 async fn create(bench: &Bench, name: &str, pool: &str) -> Result<api::Volume, Status> {
     let request = api::CreateVolumeRequest {
-        name: name.to_owned(),
-        size_bytes: 1 << 20,
-        replicas: 1,
         pool: pool.to_owned(),
-        ..api::CreateVolumeRequest::default()
+        ..creation(name, 1 << 20, 1)
     };
     bench.client(1).create_volume(request).await.map(Response::into_inner)
 }
@@ -86,8 +83,7 @@ async fn an_added_disk_serves_at_once_and_after_a_restart() {
         (volume.pool.as_str(), &volume.replicas[0].disk_id),
         ("fast", &added.disk_id)
     );
-    bench.stop(2).await;
-    bench.start(2).await;
+    bench.restart(2).await;
     let disks = bench.node(2).await.disks;
     let again = disks.iter().find(|disk| disk.disk_id == added.disk_id).unwrap();
     assert_eq!((again.pool.as_str(), disks.len()), ("fast", 2));
@@ -97,11 +93,8 @@ async fn an_added_disk_serves_at_once_and_after_a_restart() {
 async fn a_pool_that_is_not_there_is_refused_with_those_that_are() {
     let bench = Bench::three().await;
     let refusal = create(&bench, "v", "slow").await.unwrap_err();
-    assert_eq!(refusal.code(), Code::NotFound);
-    assert!(
-        refusal.message().contains("'slow'") && refusal.message().contains("default"),
-        "{refusal}"
-    );
+    assert_refusal(&refusal, Code::NotFound, "'slow'");
+    assert_refusal(&refusal, Code::NotFound, "default");
     assert_eq!(create(&bench, "v", "").await.unwrap().pool, "default");
     create(&bench, "v", "default").await.unwrap();
     let refusal = create(&bench, "v", "slow").await.unwrap_err();
@@ -137,8 +130,7 @@ async fn an_engine_without_disks_joins_and_takes_no_replica() {
         let volume = bench.create(number, &format!("v{restarts}"), 1 << 20).await.unwrap();
         assert!(volume.replicas.iter().all(|replica| replica.disk_id != gateway.disk_id));
         assert_eq!(pools(&bench).await, [("default".to_owned(), 3)]);
-        bench.stop(number).await;
-        bench.start(number).await;
+        bench.restart(number).await;
     }
 }
 
@@ -147,8 +139,7 @@ async fn engines_without_disks_are_outside_the_meta_group() {
     let mut bench = Bench::new(1).await;
     bench.grow_without_disk().await;
     bench.grow_without_disk().await;
-    bench.init(&bench.request().await).await;
-    bench.founded().await;
+    bench.found().await;
     let members = [bench.node(0).await, bench.node(1).await, bench.node(2).await].map(|node| node.meta_member);
     assert_eq!(members, [true, false, false]);
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use cairn_api::control as api;
 use tonic::{Code, Response, Status};
 
-use super::Bench;
+use super::{Bench, assert_refusal, creation};
 
 fn write_keys(bench: &Bench, versions: u32) {
     let line = |version: u32| format!("main {version} {}\n", format!("{version:02x}").repeat(32));
@@ -16,12 +16,9 @@ fn write_keys(bench: &Bench, versions: u32) {
 
 async fn create(bench: &Bench, number: usize, name: &str, key_name: &str) -> Result<api::Volume, Status> {
     let request = api::CreateVolumeRequest {
-        name: name.to_owned(),
-        size_bytes: 1 << 20,
-        replicas: 3,
         encrypted: true,
         key_name: key_name.to_owned(),
-        ..api::CreateVolumeRequest::default()
+        ..creation(name, 1 << 20, 3)
     };
     bench.create_as(number, request).await
 }
@@ -56,8 +53,7 @@ fn uses(status: &api::KeyStatus) -> Vec<(u32, u32, bool)> {
 async fn keys_are_made_shown_rotated_and_erased() {
     let bench = Bench::three().await;
     let refused = create(&bench, 0, "early", "").await.unwrap_err();
-    assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().contains("key service (file "), "{refused}");
+    assert_refusal(&refused, Code::FailedPrecondition, "key service (file ");
     let status = key_status(&bench, 0).await;
     assert_eq!(uses(&status), [(0, 0, false)]);
     assert!(status.keys[0].problem.contains("master-keys"), "{status:?}");
@@ -139,8 +135,7 @@ async fn people_are_not_told_wrapped_keys() {
     let bench = Bench::three().await;
     write_keys(&bench, 1);
     create(&bench, 0, "a", "").await.unwrap();
-    let request = api::GetCatalogueRequest::default();
-    let catalogue = bench.client(0).get_catalogue(request).await.unwrap().into_inner();
+    let catalogue = bench.catalogue(0).await.unwrap();
     let volume = &catalogue.volumes[0];
     assert!(volume.encryption.as_ref().is_some_and(|shown| !shown.erased));
     assert!(catalogue.record.is_empty(), "the record is for engines only");

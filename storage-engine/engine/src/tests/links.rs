@@ -4,20 +4,17 @@ use std::path::Path;
 
 use cairn_api::control::NodeSpec;
 use cairn_format::peer::{HELLO_REPLY_BYTES, Hello, HelloCode, HelloReply};
-use cairn_tls::{Authority, Credentials, Identity, Paths};
+use cairn_tls::{Authority, Credentials, Paths};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::Bench;
+use crate::fakes::certify;
 
 /// Writes what proves that somebody is `who`.
 fn issue(authority: &Authority, who: &str, folder: &Path) -> Paths {
-    let identity: Identity = who.parse().unwrap();
-    let issued = authority.issue(&identity, 1).unwrap();
     let paths = Paths::in_folder(folder);
-    paths
-        .write(&issued.certificate, &issued.key, authority.certificate())
-        .unwrap();
+    certify(authority, who, 1, &paths);
     paths
 }
 
@@ -47,8 +44,7 @@ async fn only_the_engine_that_has_a_disk_speaks_for_it() {
         let who = format!("prod/engine/n{number}");
         papers.push(issue(&authority, &who, &bench.certificates(number)));
         // Engine by engine, as a cluster gets its certificates.
-        bench.stop(number).await;
-        bench.start(number).await;
+        bench.restart(number).await;
     }
     bench.founded().await;
     let nodes: Vec<NodeSpec> = bench.request().await.nodes;

@@ -9,6 +9,7 @@ mod old_engines;
 mod replacement;
 mod requests;
 
+use std::fmt::{Debug, Display};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -56,12 +57,27 @@ fn reserve_port() -> tokio::net::TcpSocket {
     socket
 }
 
+fn creation(name: &str, size_bytes: u64, replicas: u32) -> api::CreateVolumeRequest {
+    api::CreateVolumeRequest {
+        name: name.to_owned(),
+        size_bytes,
+        replicas,
+        ..Default::default()
+    }
+}
+
 fn delete_now(name: &str) -> api::DeleteVolumeRequest {
     api::DeleteVolumeRequest {
         name: name.to_owned(),
         now: true,
         ..Default::default()
     }
+}
+
+#[track_caller]
+pub(crate) fn assert_fails<T: Debug, E: Display>(result: Result<T, E>, part: &str) {
+    let message = result.unwrap_err().to_string();
+    assert!(message.contains(part), "{message}");
 }
 
 #[track_caller]
@@ -202,6 +218,11 @@ impl Bench {
         running.task.await.unwrap().unwrap();
     }
 
+    async fn restart(&mut self, number: usize) {
+        self.stop(number).await;
+        self.start(number).await;
+    }
+
     pub(super) fn client(&self, number: usize) -> ControlClient {
         let address = format!("http://127.0.0.1:{}", self.port(number));
         ControlClient::new(tonic::transport::Endpoint::from_shared(address).unwrap().connect_lazy())
@@ -251,12 +272,7 @@ impl Bench {
 
     pub(super) async fn founded(&self) {
         for _ in 0..200 {
-            if self
-                .client(0)
-                .get_catalogue(api::GetCatalogueRequest {})
-                .await
-                .is_ok_and(|reply| reply.get_ref().revision > 0)
-            {
+            if self.catalogue(0).await.is_ok_and(|reply| reply.revision > 0) {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -264,26 +280,19 @@ impl Bench {
         panic!("the cluster was not founded");
     }
 
+    async fn found(&self) {
+        self.init(&self.request().await).await;
+        self.founded().await;
+    }
+
     pub(super) async fn three() -> Self {
         let bench = Self::new(3).await;
-        bench.init(&bench.request().await).await;
-        bench.founded().await;
+        bench.found().await;
         bench
     }
 
-    pub(super) async fn create(
-        &self,
-        number: usize,
-        name: &str,
-        size_bytes: u64,
-    ) -> Result<api::Volume, tonic::Status> {
-        let request = api::CreateVolumeRequest {
-            name: name.to_owned(),
-            size_bytes,
-            replicas: 3,
-            ..api::CreateVolumeRequest::default()
-        };
-        self.create_as(number, request).await
+    async fn create(&self, number: usize, name: &str, size_bytes: u64) -> Result<api::Volume, tonic::Status> {
+        self.create_as(number, creation(name, size_bytes, 3)).await
     }
 
     /// An engine that the machine holds up for a second is rightly taken for absent. While all of them run, that refusal is repeated.
@@ -300,6 +309,16 @@ impl Bench {
                 answer => return answer.map(tonic::Response::into_inner),
             }
         }
+    }
+
+    async fn catalogue(&self, number: usize) -> Result<api::Catalogue, tonic::Status> {
+        let reply = self.client(number).get_catalogue(api::GetCatalogueRequest {}).await;
+        reply.map(tonic::Response::into_inner)
+    }
+
+    async fn has_health(&self, number: usize, name: &str, health: &str) -> bool {
+        let volume = self.volume(number, name).await;
+        volume.is_ok_and(|volume| volume.health == health)
     }
 
     async fn cluster_status(&self, number: usize) -> Result<api::ClusterStatus, tonic::Status> {
@@ -380,8 +399,7 @@ async fn a_half_finished_initialisation_is_finished_by_repeating_it() {
     let mut bench = Bench::new(3).await;
     let request = bench.request().await;
     bench.client(0).init_cluster(request.clone()).await.unwrap();
-    bench.stop(0).await;
-    bench.start(0).await;
+    bench.restart(0).await;
     bench.init(&request).await;
     bench.founded().await;
     bench.create(0, "v", 4096).await.unwrap();
@@ -498,27 +516,17 @@ async fn a_volume_is_made_without_a_minority_of_its_nodes_and_a_refusal_names_th
     let volume = bench.create(0, "v", 4096).await.unwrap();
     let made = volume.replicas.iter().filter(|replica| replica.created).count();
     assert_eq!((volume.health.as_str(), made), ("degraded", 2));
-    let request = api::CreateVolumeRequest {
-        name: "w".to_owned(),
-        size_bytes: 4096,
-        replicas: 5,
-        ..api::CreateVolumeRequest::default()
-    };
-    let refusal = bench.client(0).create_volume(request).await.unwrap_err();
-    assert_eq!(refusal.code(), Code::FailedPrecondition);
+    let refusal = bench.client(0).create_volume(creation("w", 4096, 5)).await.unwrap_err();
     for part in [
         "5 replicas need 5 nodes with a healthy disk; there are 2",
         "n2 (does not answer)",
         "n0 (8 GiB free)",
     ] {
-        assert!(refusal.message().contains(part), "{}", refusal.message());
+        assert_refusal(&refusal, Code::FailedPrecondition, part);
     }
     bench.start(2).await;
     until("the third replica is made", async || {
-        bench
-            .volume(0, "v")
-            .await
-            .is_ok_and(|volume| volume.health == "healthy")
+        bench.has_health(0, "v", "healthy").await
     })
     .await;
 }
@@ -565,8 +573,7 @@ async fn a_disk_of_another_cluster_is_refused_by_name() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_engine_outside_the_meta_group_makes_replicas_and_recovers_from_the_loss_of_its_copy() {
     let mut bench = Bench::new(4).await;
-    bench.init(&bench.request().await).await;
-    bench.founded().await;
+    bench.found().await;
     assert_eq!(bench.world.groups(&bench.disk(3)), []);
     assert!(!bench.node(3).await.meta_member);
     // Two volumes on three of four equal disks: the second goes where the first has left the most free space.

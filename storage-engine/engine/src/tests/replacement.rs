@@ -36,6 +36,16 @@ impl Bench {
             .map(tonic::Response::into_inner)
     }
 
+    async fn replace_once_known(&self, by: usize, old: &str, new: &str) {
+        let is_begun = async || self.replace(by, old, new).await.is_ok();
+        until("the new disk is known", is_begun).await;
+    }
+
+    async fn await_empty(&self, number: usize) {
+        let is_empty = async || self.world.groups(&self.disk(number)).is_empty();
+        until("the old disk is empty", is_empty).await;
+    }
+
     async fn await_replaced(&self, by: usize, old: &str) {
         until("the disk is replaced", async || {
             let request = api::GetReplacementRequest {
@@ -49,12 +59,17 @@ impl Bench {
 
     pub(super) async fn join(&self, new_replica: usize, by: usize) -> Result<(), tonic::Status> {
         let cluster = self.node(by).await;
+        self.join_at(new_replica, &cluster.cluster_id, &[&cluster.control_address])
+            .await
+    }
+
+    async fn join_at(&self, number: usize, cluster_id: &str, addresses: &[&str]) -> Result<(), tonic::Status> {
         let request = api::JoinClusterRequest {
             directories: Vec::new(),
-            cluster_id: cluster.cluster_id,
-            addresses: vec![cluster.control_address],
+            cluster_id: cluster_id.to_owned(),
+            addresses: addresses.iter().map(|address| (*address).to_owned()).collect(),
         };
-        self.client(new_replica).join_cluster(request).await.map(|_| ())
+        self.client(number).join_cluster(request).await.map(drop)
     }
 
     /// Adds an engine and waits until the cluster knows it.
@@ -62,8 +77,7 @@ impl Bench {
         let number = self.grow().await;
         self.join(number, by).await.unwrap();
         until("the new replica is registered", async || {
-            let reply = self.client(by).get_catalogue(api::GetCatalogueRequest {}).await;
-            reply.is_ok_and(|reply| reply.get_ref().nodes.len() > number)
+            self.catalogue(by).await.is_ok_and(|reply| reply.nodes.len() > number)
         })
         .await;
         number
@@ -81,16 +95,10 @@ async fn a_disk_of_the_meta_leader_is_replaced_by_another_of_the_same_engine() {
     bench.world.format(&bench.second(0));
     bench.start(0).await;
     let (old, new) = (bench.disk_id(&bench.disk(0)), bench.disk_id(&bench.second(0)));
-    until("the second disk is known", async || {
-        bench.replace(1, &old, &new).await.is_ok()
-    })
-    .await;
+    bench.replace_once_known(1, &old, &new).await;
     bench.await_replaced(2, &old).await;
     let all = vec![GroupId::META, GroupId(volume.volume_id)];
-    until("the old disk is empty", async || {
-        bench.world.groups(&bench.disk(0)).is_empty()
-    })
-    .await;
+    bench.await_empty(0).await;
     assert_eq!(bench.world.groups(&bench.second(0)), all);
     until("only the old disk is reported as removed", async || {
         let disks: Vec<api::Disk> = bench.node(0).await.disks;
@@ -103,8 +111,7 @@ async fn a_disk_of_the_meta_leader_is_replaced_by_another_of_the_same_engine() {
     // A new volume does not go to the old disk, and the meta group still decides.
     let other = bench.create(2, "w", 1 << 20).await.unwrap();
     assert!(other.replicas.iter().all(|replica| replica.disk_id != old), "{other:?}");
-    bench.stop(0).await;
-    bench.start(0).await;
+    bench.restart(0).await;
     until("the cluster is led after a restart", async || {
         bench.volume(0, "w").await.is_ok()
     })
@@ -123,19 +130,12 @@ async fn a_dead_engines_disk_is_replaced_by_a_new_engines_and_is_emptied_when_it
     assert_eq!((begun.groups, begun.old_node.as_str()), (2, "n2"));
     bench.await_replaced(0, &old).await;
     assert_eq!(bench.volume(0, "v").await.unwrap().health, "healthy");
-    let nodes = bench
-        .client(0)
-        .get_catalogue(api::GetCatalogueRequest {})
-        .await
-        .unwrap();
-    let names: Vec<String> = nodes.into_inner().nodes.into_iter().map(|node| node.name).collect();
+    let nodes = bench.catalogue(0).await.unwrap().nodes;
+    let names: Vec<String> = nodes.into_iter().map(|node| node.name).collect();
     assert!(!names.contains(&"n2".to_owned()), "{names:?}");
     // It missed its own removal. It learns of it from the others, and keeps nothing.
     bench.start(2).await;
-    until("the old disk is empty", async || {
-        bench.world.groups(&bench.disk(2)).is_empty()
-    })
-    .await;
+    bench.await_empty(2).await;
     until("it is no member any more", async || !bench.node(2).await.meta_member).await;
     until("it shows as removed", async || {
         let status = bench.cluster_status(2).await.unwrap();
@@ -220,20 +220,16 @@ async fn an_engine_joins_once_and_under_a_name_of_its_own() {
     bench.join(new_replica, 0).await.unwrap();
     assert!(!bench.node(new_replica).await.meta_member);
     // It finds the cluster again automatically.
-    bench.stop(new_replica).await;
-    bench.start(new_replica).await;
+    bench.restart(new_replica).await;
     until("it knows the cluster", async || {
         let status = bench.cluster_status(new_replica).await;
         status.is_ok_and(|status| status.nodes.iter().all(|node| node.reachable))
     })
     .await;
     let stranger = bench.grow().await;
-    let request = api::JoinClusterRequest {
-        directories: Vec::new(),
-        cluster_id: cairn_api::ids::ClusterId::from_bytes([9; 16]).to_string(),
-        addresses: vec![bench.node(0).await.control_address],
-    };
-    let refused = bench.client(stranger).join_cluster(request).await.unwrap_err();
+    let other = cairn_api::ids::ClusterId::from_bytes([9; 16]).to_string();
+    let address = bench.node(0).await.control_address;
+    let refused = bench.join_at(stranger, &other, &[&address]).await.unwrap_err();
     assert_refusal(&refused, Code::Unavailable, "belongs to another cluster");
     assert!(
         bench.world.label(&bench.disk(stranger)).cluster.is_nil(),
@@ -247,21 +243,10 @@ async fn a_member_that_cannot_ask_the_cluster_does_not_claim_to_have_joined() {
     let mut bench: Bench = Bench::three().await;
     let absent: api::NodeInfo = bench.node(0).await;
     bench.stop(0).await;
-    let join = async |addresses: Vec<String>| {
-        let request = api::JoinClusterRequest {
-            directories: Vec::new(),
-            cluster_id: absent.cluster_id.clone(),
-            addresses,
-        };
-        let reply = bench.client(2).join_cluster(request).await;
-        reply.map(drop).map_err(|status| status.code())
-    };
-    assert_eq!(join(vec![absent.control_address.clone()]).await, Err(Code::Unavailable));
-    assert_eq!(
-        join(Vec::new()).await,
-        Ok(()),
-        "a repeated request to rejoin asks nobody"
-    );
+    let asked = bench.join_at(2, &absent.cluster_id, &[&absent.control_address]).await;
+    assert_eq!(asked.unwrap_err().code(), Code::Unavailable);
+    let repeated = bench.join_at(2, &absent.cluster_id, &[]).await;
+    repeated.expect("a repeated request to rejoin asks nobody");
 }
 
 /// The device is the same, its contents are not: to the cluster it is another disk, under the same node.
@@ -275,10 +260,7 @@ async fn a_node_comes_back_with_an_empty_disk_in_place_of_the_one_it_lost() {
     bench.world.format(&bench.disk(2));
     bench.start(2).await;
     let new = bench.disk_id(&bench.disk(2));
-    until("the empty disk is known", async || {
-        bench.replace(2, &old, &new).await.is_ok()
-    })
-    .await;
+    bench.replace_once_known(2, &old, &new).await;
     bench.await_replaced(0, &old).await;
     until("its replicas are there", async || {
         bench.world.groups(&bench.disk(2)) == [GroupId::META, GroupId(volume.volume_id)]
@@ -287,20 +269,13 @@ async fn a_node_comes_back_with_an_empty_disk_in_place_of_the_one_it_lost() {
     assert_eq!(bench.node(2).await.node_id, node);
     assert_eq!(bench.volume(1, "v").await.unwrap().health, "healthy");
     until("the lost disk is forgotten", async || {
-        let reply = bench.client(0).get_catalogue(api::GetCatalogueRequest {}).await;
-        let nodes = reply.map(|reply| reply.into_inner().nodes).unwrap_or_default();
+        let nodes = bench.catalogue(0).await.unwrap_or_default().nodes;
         nodes.iter().any(|node| node.name == "n2" && node.disks.len() == 1)
     })
     .await;
     // Another member goes: the new replicas count in full.
     bench.stop(0).await;
-    until("the others decide", async || {
-        bench
-            .volume(2, "v")
-            .await
-            .is_ok_and(|volume| volume.health == "degraded")
-    })
-    .await;
+    until("the others decide", async || bench.has_health(2, "v", "degraded").await).await;
 }
 
 /// A reinstalled machine: neither its disks nor its data directory have its identity.
@@ -318,10 +293,7 @@ async fn a_node_that_lost_everything_is_added_under_its_own_name_and_id() {
     bench.join(2, 0).await.unwrap();
     assert_eq!(bench.node(2).await.node_id, node);
     let new = bench.disk_id(&bench.disk(2));
-    until("the empty disk is known", async || {
-        bench.replace(0, &old, &new).await.is_ok()
-    })
-    .await;
+    bench.replace_once_known(0, &old, &new).await;
     bench.await_replaced(1, &old).await;
     assert_eq!(bench.volume(1, "v").await.unwrap().health, "healthy");
     until("it is a member of the meta group", async || {

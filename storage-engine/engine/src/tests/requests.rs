@@ -4,24 +4,20 @@ use cairn_api::control as api;
 use cairn_api::ids::RequestId;
 use tonic::Code;
 
-use super::Bench;
 use super::replacement::until;
+use super::{Bench, creation};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retry_is_known_at_every_engine_and_after_a_restart_of_all() {
     let mut bench = Bench::three().await;
     let request = |request_id: &str| api::CreateVolumeRequest {
-        name: "data".to_owned(),
-        size_bytes: 1 << 20,
-        replicas: 3,
         request_id: request_id.to_owned(),
-        ..api::CreateVolumeRequest::default()
+        ..creation("data", 1 << 20, 3)
     };
     let [own, other] = [(); 2].map(|()| RequestId::random().to_string());
     let created = bench.create_as(0, request(&own)).await.unwrap().volume_id;
     for number in 0..3 {
-        bench.stop(number).await;
-        bench.start(number).await;
+        bench.restart(number).await;
     }
     for number in 0..3 {
         let answer = async |id: &str| {
