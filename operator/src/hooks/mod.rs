@@ -328,7 +328,8 @@ impl Hooks {
         Ok(Some(current))
     }
 
-    /// Runs the post-snapshot hook of a pod that was just read. The annotation stays unless the command has run.
+    /// Runs a pod's post-snapshot hook; `pod` must be fresh from the API server. The annotation that marks the pod as
+    /// quiesced stays until the command has run.
     async fn resume(&self, pod: &Pod, note: &String) -> Result<()> {
         if let Some((_, spec)) = read_note(note)
             && running(pod).is_some()

@@ -13,7 +13,8 @@ pub const DOMAIN: &str = "cairn.storage";
 /// Why a request was refused. In each case it has changed nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reason {
-    /// A tenant's quota does not allow it. Overload has the same status code, and may have had effects.
+    /// A tenant's quota does not allow the request. The status code alone does not tell this from an overloaded
+    /// engine, which may have carried out part of the request.
     QuotaExceeded,
     /// The volume has snapshots, and the request does not say what becomes of them.
     HasSnapshots,

@@ -82,7 +82,7 @@ fn open_shared(path: &Path) -> Result<File, DiskError> {
     .map_err(cannot)?;
     match file.try_lock_shared() {
         Err(TryLockError::WouldBlock) => Err(in_use()),
-        // No engine uses a filesystem without locks.
+        // If the filesystem has no locks, no engine has the file open either, since an engine needs the lock.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
     }
 }

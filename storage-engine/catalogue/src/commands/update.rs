@@ -46,7 +46,7 @@ impl Update {
         }
     }
 
-    /// Applies all settings but the terms and the QoS limits, which a creation has already set.
+    /// Applies all settings but tenant, placement, tiering and QoS limits, which a creation has already set.
     pub fn apply_to(&self, policy: &mut VolumePolicy) -> Result<(), Refusal> {
         history::check_retention(self.bin_s.flatten())?;
         policy.protection.bin_s = self.bin_s.unwrap_or(policy.protection.bin_s);

@@ -41,8 +41,8 @@ const SEARCH_AFTER: Duration = Duration::from_secs(2);
 /// leader.
 const ASKED_MAX: usize = 8;
 const ON_DEMAND: Dialling = Dialling::OnDemand(Duration::from_secs(300));
-/// When an address that overrides the catalogue is checked again. With a meta leader, a node registers a new one much
-/// sooner.
+/// How long an address that a node has reported directly is used before it is checked again. This matters only without
+/// a meta leader: otherwise a node's changed address reaches the catalogue much sooner.
 const RECHECK_PAUSE: Duration = Duration::from_secs(60);
 
 /// A data address that a node has reported directly, and that overrides the catalogue.

@@ -123,7 +123,7 @@ mod tests {
         let root: tempfile::TempDir = tempfile::tempdir().unwrap();
         let [mut new, mut old, mut other]: [File; 3] = ["default_a_2", "default_a_1", "default_b_3"].map(|pod| {
             let dir: PathBuf = root.path().join(pod).join("main");
-            fs::create_dir_all(&dir).unwrap();
+            std::fs::create_dir_all(&dir).unwrap();
             File::create(dir.join("0.log")).unwrap()
         });
         let mut logs: PodLogs = PodLogs {
@@ -140,7 +140,7 @@ mod tests {
         writeln!(other, "2026-01-01T00:00:01.6Z stdout F unrelated").unwrap();
         assert_eq!(read(), ["wrote 9"]);
         writeln!(old, "0").unwrap();
-        fs::remove_dir_all(root.path().join("default_a_1")).unwrap();
+        std::fs::remove_dir_all(root.path().join("default_a_1")).unwrap();
         writeln!(new, "2026-01-01T00:00:04.1Z stdout F holds 10").unwrap();
         assert_eq!(read(), ["wrote 10", "holds 10"]);
         assert!(read().is_empty());

@@ -50,8 +50,8 @@ pub fn pin(repository: &Repository, backup: &BackupId) -> Result<(Pin, Option<St
     }
 }
 
-/// Removes a restore's pin. Without permission to delete, the pin stays until it expires. A sleep's pin is removed only
-/// with its backup, which another cluster may need.
+/// Removes a restore's pin. Without permission to delete, the pin stays until it expires. The pin of a sleeping
+/// (archived) volume's backup stays until that backup is deleted, because another cluster may need the backup.
 pub fn release(repository: &Repository, pin: &Pin) {
     if *pin != Pin::of_sleep(&pin.backup)
         && let Err(error) = repository.release(pin)

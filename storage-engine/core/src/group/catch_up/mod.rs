@@ -366,8 +366,8 @@ impl Group {
     }
 
     /// A witness offers only the changes since the last entry that the data replicas share. The receiver must have
-    /// applied that entry, and have no other transfer in its map. Returns whether the offer can be taken, and corrects
-    /// its count of blocks.
+    /// applied that entry, and have staged no other state. Returns whether the offer can be taken, and adds the
+    /// blocks that the receiver keeps to the offer's block count.
     fn prepare_for_changes(&mut self, context: &mut DiskContext, offer: &mut CatchUpOffer) -> bool {
         let Some(mirrored) = offer.mirrored else { return true };
         if self.applied.index() < mirrored.index.get() && self.log_covers(mirrored) {

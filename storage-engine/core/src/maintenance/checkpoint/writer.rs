@@ -103,8 +103,9 @@ pub(super) struct Writer {
     is_free: Vec<bool>,
     /// The segments in `is_free` that were still dead, so that the log could not take them yet.
     dead: BTreeSet<u32>,
-    /// How many leaves the survey may still add to the slice, and the key before which the finished slice ends.
+    /// How many more leaves may join the slice, the range of leaves that this checkpoint lists.
     slice_left: usize,
+    /// The key before which the finished slice ends.
     until: Option<LeafKey>,
     sparse: BTreeSet<u32>,
     entries: Encoder,

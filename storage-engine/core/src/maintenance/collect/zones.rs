@@ -55,7 +55,7 @@ impl Zones {
         self.bounds.partition_point(|bound| *bound <= (group, lba / LEAF_SLOTS))
     }
 
-    /// Merges all zones into one, until the next regular census.
+    /// Merges all address ranges into one, until the next scan of the block maps divides them again.
     pub(super) fn merge(&mut self, context: &DiskContext) {
         (self.bounds, self.census) = (Vec::new(), None);
         self.postpone_census(context);
