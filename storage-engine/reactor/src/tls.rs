@@ -17,7 +17,7 @@ const PIECE_BYTES: usize = 64;
 pub trait LinkTls: Send + Sync {
     /// Creates a client connection whose handshake succeeds only with the peer's engine. It must allow its keys to be
     /// extracted.
-    fn begin(&self) -> Result<ClientConnection, String>;
+    fn begin(&self) -> Result<ClientConnection, rustls::Error>;
 
     /// Whether the link may fall back to plaintext if the peer does not support TLS.
     fn may_be_plain(&self) -> bool;

@@ -30,9 +30,8 @@ pub(crate) fn links_to(engine: &Engine, node: &str, address: SocketAddr) -> Opti
 }
 
 impl LinkTls for NodeLinks {
-    fn begin(&self) -> Result<ClientConnection, String> {
-        let begun = self.credentials.current().link_to(&self.node);
-        begun.map_err(|error| error.to_string())
+    fn begin(&self) -> Result<ClientConnection, rustls::Error> {
+        self.credentials.current().link_to(&self.node)
     }
 
     fn may_be_plain(&self) -> bool {

@@ -312,7 +312,7 @@ impl Link {
         {
             None => Channel::Plain,
             Some(Ok(connection)) => Channel::greeting(connection),
-            Some(Err(reason)) => return self.fail(context, &reason),
+            Some(Err(error)) => return self.fail(context, &error.to_string()),
         };
         self.answer.clear();
         self.state = State::Greeting {

@@ -26,9 +26,8 @@ struct Link {
 }
 
 impl LinkTls for Link {
-    fn begin(&self) -> Result<ClientConnection, String> {
-        let begun = self.credentials.current().link_to(self.to);
-        begun.map_err(|error| error.to_string())
+    fn begin(&self) -> Result<ClientConnection, rustls::Error> {
+        self.credentials.current().link_to(self.to)
     }
 
     fn may_be_plain(&self) -> bool {
@@ -37,7 +36,7 @@ impl LinkTls for Link {
 }
 
 impl LinkTls for Short {
-    fn begin(&self) -> Result<ClientConnection, String> {
+    fn begin(&self) -> Result<ClientConnection, rustls::Error> {
         self.0.begin()
     }
 
