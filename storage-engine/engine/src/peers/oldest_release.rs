@@ -120,8 +120,8 @@ mod tests {
         let [own, upgraded, old]: [NodeRecord; 3] = [1, 2, 3].map(record);
         let asked = || Vec::from_iter(in_doubt(&known, &catalogue, own.id).iter().map(|node| node.id));
         assert_eq!(asked().len(), 2);
-        known.note(&info(&upgraded, OLDEST_RULES));
-        known.note(&info(&old, OLDEST_RULES - 1));
+        known.note(&info(&upgraded, OLDEST_RULES), &catalogue);
+        known.note(&info(&old, OLDEST_RULES - 1), &catalogue);
         assert_eq!(asked(), [old.id]);
     }
 
@@ -135,7 +135,7 @@ mod tests {
         known.note_timeout(&old, now);
         assert_eq!([asked(now), asked(now + SKIPPED_FOR)], [0, 1]);
         assert_eq!(in_doubt(&known, &catalogue, own.id).len(), 1);
-        known.note(&info(&old, OLDEST_RULES - 1));
+        known.note(&info(&old, OLDEST_RULES - 1), &catalogue);
         assert_eq!(asked(now), 1);
     }
 

@@ -213,7 +213,9 @@ fn take_silences(engine: &Engine, request: api::ReportSilenceRequest) -> Result<
     });
     let node: NodeId = convert::parse_id("node_id", &request.node_id)?;
     engine.planning.take_report(node, silent?, isolated?);
-    request.info.iter().for_each(|info| engine.rules.note(info));
+    if let Some(info) = &request.info {
+        engine.rules.note(info, &engine.meta.view());
+    }
     engine
         .planning
         .reports()

@@ -296,7 +296,9 @@ pub async fn probe(engine: Arc<Engine>, address: String) -> Result<api::NodeInfo
         request.metadata_mut().insert(ASKER, own);
     }
     match tokio::time::timeout(PROBE_TIMEOUT, client.get_node(request)).await {
-        Ok(result) => result.map(Response::into_inner).inspect(|info| engine.rules.note(info)),
+        Ok(result) => result
+            .map(Response::into_inner)
+            .inspect(|info| engine.rules.note(info, &engine.meta.view())),
         Err(_) => Err(Status::deadline_exceeded(format!(
             "no answer within {} s",
             PROBE_TIMEOUT.as_secs()
