@@ -35,6 +35,11 @@ fn a_name_in_use_is_a_conflict_unless_the_existing_one_is_asked_for() -> Result<
             cluster.typed(&format!("{line} --keep-existing"))?;
         }
         refused(cluster, "volume create named --size 2MiB --keep-existing", "differs")?;
+        refused(
+            cluster,
+            "volume create named --size 1MiB --spread strict --keep-existing",
+            "spread",
+        )?;
         holds(cluster, "named@one", 0..1, 0)?;
         holds(cluster, "named", 0..1, 7)?;
 

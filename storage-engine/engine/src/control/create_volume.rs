@@ -61,7 +61,7 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeReque
                 .map_err(refuse)?;
             wanted.check_settings(&engine.meta.view(), group)?;
             update::mark_limits_explicit(engine, group, &wanted.named).await?;
-            (group, wanted.spec.spread == Some(true), None)
+            (group, false, None)
         }
         Creation::New(volume) => {
             let group: GroupId = Box::pin(record(engine, &volume, id, request.actor())).await?;
@@ -69,13 +69,8 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeReque
         }
     };
     drop(turn);
-    // A volume that an earlier or concurrent request has created may lack the strict spread.
+    // A clone begins on its source's disks, which may break its strict spread.
     if is_strict {
-        let strict = VolumeSpec {
-            spread: Some(true),
-            ..VolumeSpec::default()
-        };
-        update::set(engine, group, &strict, api::Actor::Unspecified).await?;
         engine.planning.lock_planner().await.plan_soon();
     }
     engine.signals.wake();

@@ -140,12 +140,10 @@ pub(super) fn check_same(catalogue: &Catalogue, group: GroupId, named: &VolumeSp
     let Some(volume) = catalogue.volumes.get(&group) else {
         return Ok(());
     };
-    // The limits were already compared, with the tenant's defaults filled in. A strict spread is applied instead of
-    // compared.
+    // The limits were already compared, with the tenant's defaults filled in.
     let compared = VolumeSpec {
         iops: None,
         bandwidth: None,
-        spread: named.spread.filter(|is_strict| !is_strict),
         ..named.only(Setting::is_metadata)
     };
     let differences: VolumeSpec = compared.changes_from(&spec::of_record(catalogue, volume));

@@ -120,10 +120,11 @@ impl<'a> WantedVolume<'a> {
 
     /// Refuses an existing volume that differs in one of the settings that [`Self::existing`] does not compare.
     pub(super) fn check_settings(&self, catalogue: &Catalogue, group: GroupId) -> Result<(), Status> {
-        // Plain fields cannot tell a default from a choice, so only their terms are compared, as a whole.
-        if self.request.settings.is_some() {
-            inheritance::check_same(catalogue, group, &self.named)?;
-        }
+        // Plain fields cannot tell a default from a choice, so only a strict spread is compared, and their terms as a
+        // whole.
+        let has_settings: bool = self.request.settings.is_some();
+        let named: VolumeSpec = self.named.only(|setting| has_settings || setting.name == "spread");
+        inheritance::check_same(catalogue, group, &named)?;
         terms::check_same(catalogue, group, &self.terms)
     }
 }
