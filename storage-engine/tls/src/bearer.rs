@@ -7,7 +7,6 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use encoding_rs::UTF_8;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::credentials::hash;
@@ -43,7 +42,7 @@ pub fn admits(file: &Path, authorization: &[u8]) -> bool {
         return false;
     };
     // Digests are compared instead of tokens, so that timing reveals nothing about the token.
-    pem::read(file).is_ok_and(|bytes| match UTF_8.decode(&bytes).0.trim() {
+    pem::text(file).is_ok_and(|text| match text.trim() {
         known if known.starts_with(DIGEST_PREFIX) => digest(token) == known,
         known => digest(token) == digest(known),
     })

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::SystemTime;
 
+use encoding_rs::UTF_8;
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -68,7 +69,8 @@ pub fn stamp(file: &Path) -> Stamp {
     Some((inode, file.len(), file.modified().ok()?))
 }
 
-pub(crate) fn read(file: &Path) -> Result<Vec<u8>, PemError> {
+/// Reads a whole file as UTF-8, or in the encoding that its byte order mark names.
+pub fn text(file: &Path) -> Result<String, PemError> {
     let failed = |source| PemError::Read {
         file: file.to_owned(),
         source,
@@ -81,7 +83,7 @@ pub(crate) fn read(file: &Path) -> Result<Vec<u8>, PemError> {
             limit: PEM_BYTES_MAX,
         });
     }
-    std::fs::read(file).map_err(failed)
+    Ok(UTF_8.decode(&std::fs::read(file).map_err(failed)?).0.into_owned())
 }
 
 fn damaged(file: &Path, error: &dyn std::fmt::Display) -> PemError {
@@ -89,11 +91,6 @@ fn damaged(file: &Path, error: &dyn std::fmt::Display) -> PemError {
         file: file.to_owned(),
         reason: error.to_string(),
     }
-}
-
-/// Reads a whole file as UTF-8 text.
-pub fn text(file: &Path) -> Result<String, PemError> {
-    String::from_utf8(read(file)?).map_err(|error| damaged(file, &error))
 }
 
 /// Atomically creates or replaces a file that only its owner can read.
@@ -170,7 +167,7 @@ fn folder_of(file: &Path) -> &Path {
 
 /// Reads the certificates in a file, in order. Fails if there is none.
 pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, PemError> {
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(&read(file)?)
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(text(file)?.as_bytes())
         .collect::<Result<_, _>>()
         .map_err(|error| damaged(file, &error))?;
     if chain.is_empty() {
@@ -181,8 +178,29 @@ pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, PemErro
 
 /// Reads the first private key in a file. Fails if there is none.
 pub fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, PemError> {
-    PrivateKeyDer::from_pem_slice(&read(file)?).map_err(|error| match error {
+    PrivateKeyDer::from_pem_slice(text(file)?.as_bytes()).map_err(|error| match error {
         pem::Error::NoItemsFound => PemError::NoKey { file: file.to_owned() },
         other => damaged(file, &other),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_byte_order_mark_changes_nothing() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let marked = "\u{feff}-----BEGIN CERTIFICATE-----\r\nAQID\r\n-----END CERTIFICATE-----\r\n";
+        for bytes in [
+            marked.into(),
+            Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes)),
+        ] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(
+                certificates(file.path()).unwrap(),
+                [CertificateDer::from(vec![1, 2, 3])]
+            );
+        }
+    }
 }
