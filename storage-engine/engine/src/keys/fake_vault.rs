@@ -117,7 +117,10 @@ async fn enter(shared: &Shared, headers: &HeaderMap, what: String) -> Result<(),
         return Err(refuse(status, "told to fail"));
     }
     if headers.get("x-vault-token").is_none_or(|token| token != TOKEN) {
-        return Err(refuse(403, "permission denied"));
+        return Err(refuse(
+            403,
+            "2 errors occurred:\n\t* permission denied\n\t* invalid token\n\n",
+        ));
     }
     Ok(())
 }

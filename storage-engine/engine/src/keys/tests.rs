@@ -190,7 +190,7 @@ async fn what_rewraps_to_another_key_is_not_taken() {
 async fn vault_is_asked_again_while_that_may_help_and_no_longer() {
     let directory = tempfile::tempdir().unwrap();
     let (vault, shared) = vault(directory.path()).await;
-    for status in [412, 429, 500, 502, 503] {
+    for status in [307, 412, 429, 500, 502, 503] {
         lock(&shared).failures = vec![status, status];
         assert_eq!(vault.current_version("main").await, Ok(1), "after {status}");
     }
@@ -210,7 +210,7 @@ async fn vault_is_asked_again_while_that_may_help_and_no_longer() {
     std::fs::write(directory.path().join("token"), "wrong").unwrap();
     let denied = vault.current_version("main").await.unwrap_err().to_string();
     assert!(
-        denied.contains("permission denied") && !denied.contains("wrong"),
+        denied.contains("permission denied * invalid token") && !denied.contains("wrong"),
         "{denied}"
     );
     std::fs::remove_file(directory.path().join("token")).unwrap();

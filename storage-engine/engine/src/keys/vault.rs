@@ -190,11 +190,17 @@ impl Vault {
         let sent: Result<(StatusCode, Bytes), HttpError> = call.send(request).await;
         match sent.map(|(status, answer)| (status, Zeroizing::new(Vec::from(answer)))) {
             Ok((StatusCode::OK, answer)) => Ok(Attempt::Answered(answer)),
+            // The token is sent to no other address. Behind a load balancer, a retry may reach the active node.
+            Ok((status, _)) if status.is_redirection() => Ok(Attempt::Transient(format!(
+                "{status}, which is not followed: give the address of Vault's active node, or let standbys forward requests"
+            ))),
             Ok((status, answer)) => {
                 let refusals: Refusals = serde_json::from_slice(&answer).unwrap_or_default();
-                let words = match refusals.errors.is_empty() {
+                // Vault formats several errors as a list, with line breaks and tabs.
+                let errors: String = Vec::from_iter(refusals.errors.join("; ").split_whitespace()).join(" ");
+                let words = match errors.is_empty() {
                     true => status.to_string(),
-                    false => format!("{status}: {}", refusals.errors.join("; ")),
+                    false => format!("{status}: {errors}"),
                 };
                 if is_transient(status) {
                     return Ok(Attempt::Transient(words));
