@@ -19,16 +19,21 @@ fn sources(path: &Path) -> Result<String> {
 
 /// The string literals that follow a mark.
 fn after<'a>(text: &'a str, mark: &str) -> BTreeSet<&'a str> {
-    text.split(mark)
-        .skip(1)
-        .filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next())
-        .collect()
+    text.split(mark).skip(1).filter_map(literal).collect()
+}
+
+/// The string literal with which a text begins.
+fn literal(text: &str) -> Option<&str> {
+    text.trim_start().strip_prefix('"')?.split('"').next()
 }
 
 /// The page, if every reason that needs somebody has a runbook, and every runbook's reason exists. `all` is what `cairn runbook` prints.
 pub(crate) fn runbooks(root: &Path, all: &Value) -> Result<String> {
     let code: String = sources(&root.join("operator/src"))?;
     let mut open: BTreeSet<&str> = after(&code, "State::Bad,");
+    // The reason is the second argument.
+    let calls = code.split("Finding::bad(").skip(1);
+    open.extend(calls.filter_map(|call| literal(call.split_once(',')?.1)));
     ensure!(open.len() > 10, "only {open:?} were found");
     let mut page: String =
         "# Runbooks\n\nEvery problem that `cairn status`, the dashboard, an alert, a condition or an event may name.\n\
