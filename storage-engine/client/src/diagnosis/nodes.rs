@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_api::control::{
     ClusterStatus, Disk, DiskActivity, DiskCondition, EngineActivity, NodeHealth, NodeSpec, NodeStatus,
 };
+use cairn_api::features::OLDEST_RULES;
 use cairn_api::status::Fate;
 use cairn_api::units::ByteSize;
 
@@ -38,6 +39,11 @@ pub(super) fn present(found: &mut Found, seen: &Observation) {
         } else if health.is_some_and(|health| health.isolated_ms > 0) {
             let sentence = format!("Node {name} answers, but is unreachable on the replication network");
             found.add("EngineSilent", sentence, &[]);
+        }
+        if node.info.as_ref().is_some_and(|info| info.rules < OLDEST_RULES) {
+            let sentence =
+                format!("The engine of node {name} is too old: nothing can change until it is stopped or upgraded");
+            found.add("EngineTooOld", sentence, &[]);
         }
         for (one, status) in disks::of_node(node) {
             if !replaced.contains(&one.disk_id) {

@@ -43,6 +43,7 @@ const FAULTS: &[(&str, Change)] = &[
     ("VolumesUnavailable", |it| volume(it).health = "unavailable".to_owned()),
     ("VolumesDegraded", |it| volume(it).health = "degraded".to_owned()),
     ("NoMajority", |it| it.cluster.meta_leader.clear()),
+    ("EngineTooOld", |it| info(it).rules = cairn_api::features::OLDEST_RULES - 1),
     ("BlocksLost", |it| volume(it).lost = Some(api::LostBlocks::default())),
     ("BlocksLost", |it| measured(it).pinned_bytes = 4096),
     ("DiskFailed", |it| { disk(it).set_reported_condition(DiskCondition::Failed); disk(it).state = "failed: gone".to_owned(); }),

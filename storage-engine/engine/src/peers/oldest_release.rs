@@ -6,10 +6,11 @@
 //! An engine is judged by the version that it reports, never by its record. A stored catalogue has the versions with which its nodes last
 //! registered, and a node that is gone for good never corrects its record. An old record only means that the engine has to be asked.
 //!
-//! - An old engine does not get in. [`super::convert::node_record`] refuses it in the plan of a new cluster and at registration. Every
+//! - An old engine cannot register. [`super::convert::node_record`] refuses it in the plan of a new cluster and at registration. Every
 //!   engine registers after it starts, also a lost member that returns. The planner does not use its disks ([`super::observe`]).
 //! - This engine may itself be started among old ones. While one of them answers, [`check`] fails. Then this engine commits nothing to
 //!   the catalogue, joins no such cluster, logs an error and is not ready. That ends when the old engine is upgraded or stopped.
+//!   This holds also if it is no member of the meta group, since it would misread its copy of the catalogue. `cairn status` reports it.
 //!
 //! An engine that does not answer holds nothing up, since it cannot be told from one that is gone for good, and removing that takes
 //! commits. If it returns, it has to be upgraded before it is of any use. The check precedes each commit, so old engines that have just
