@@ -334,13 +334,15 @@ fn to_csi(volume: api::Volume) -> csi::Volume {
 
 /// Whether an existing volume has the settings in `spec`, apart from its size.
 fn is_same(there: &api::Volume, spec: &VolumeSpec) -> bool {
-    let differences: VolumeSpec = spec.changes_from(&there.into());
+    let differences: VolumeSpec = spec.changes_from(&VolumeSpec::from(there).or(&VolumeSpec::defaults()));
     differences.replicas.is_none()
         // A clone is encrypted if its source is.
         && (differences.encrypted.is_none() || there.origin.is_some())
         && (differences.iops, differences.bandwidth) == (None, None)
         && (differences.pool.is_none() || spec.pool.as_ref() == Some(&there.pool))
         && (there.terms.is_none() || (differences.tenant.is_none() && differences.zones.is_none()))
+        && (differences.spread, differences.points, differences.bin_s) == (None, None, None)
+        && differences.sector_size.is_none()
         && differences.key_name.is_none_or(|name| name.is_empty())
 }
 
@@ -587,5 +589,27 @@ impl Controller for ControllerService {
         Ok(Response::new(csi::ControllerGetCapabilitiesResponse {
             capabilities: capabilities.into(),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_creation_with_other_settings_is_a_conflict() {
+        let matches = |name: &str, value: &str| {
+            let spec = VolumeSpec::parse(&HashMap::from([(name.to_owned(), value.to_owned())])).unwrap();
+            is_same(&api::Volume::default(), &spec)
+        };
+        for (name, same, other) in [
+            ("sector-size", "4096", "512"),
+            ("points", "false", "true"),
+            ("bin", "default", "1h"),
+            ("spread", "best", "strict"),
+        ] {
+            assert!(matches(name, same) && !matches(name, other), "{name}");
+        }
+        assert!(matches("size", "1Gi"));
     }
 }
