@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use cairn_api::client::FILE_SERVER_PREFIX;
+use cairn_api::client::{FILE_SERVER_PREFIX, GENERATION_MAX};
 use cairn_api::control as api;
 use cairn_api::features::is_unsupported;
 use serde::{Deserialize, Serialize};
@@ -14,8 +14,6 @@ use crate::engine::{Client, Engines};
 
 /// The pause between attempts to attach a volume that another live client still has attached.
 const PAUSE: Duration = Duration::from_millis(500);
-/// An attachment generation above any that a client uses. Detaching with it fences all of a client's generations.
-const GENERATION_MAX: u64 = (1 << 61) - 1;
 
 /// The attachment generation that marks a read-only client. Writers' generations start at 1.
 const READER: u64 = 0;

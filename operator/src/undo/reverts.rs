@@ -408,10 +408,10 @@ impl<'a> Group<'a> {
     pub(crate) fn attached(&self) -> Option<String> {
         self.members
             .iter()
-            .find_map(|Member { claim, volume, .. }| match volume.attached_to.as_str() {
+            .find_map(|Member { claim, volume, .. }| match volume.attachment() {
                 _ if volume.leader.is_empty() => Some(format!("the volume of PVC {claim} has no leader")),
-                "" => None,
-                holder => Some(format!("PVC {claim} is attached to {holder}")),
+                AttachedTo::Nobody => None,
+                _ => Some(format!("PVC {claim} is attached to {}", volume.attached_to)),
             })
     }
 

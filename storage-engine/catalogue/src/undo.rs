@@ -34,8 +34,7 @@ pub struct Protection {
     pub claim: Option<String>,
     /// When asynchronous replication last replaced the volume's content.
     pub rewrite: Option<Rewrite>,
-    /// The latest changes of the workload's revision, to which a command appends. This and the following fields need
-    /// version 12 of the rules.
+    /// The latest changes of the workload's revision, to which a command appends.
     pub revision_changes: Vec<RevisionChange>,
     /// The operator's reverts. A command replaces those of the same uid.
     pub reverts: Vec<RevertRecord>,
