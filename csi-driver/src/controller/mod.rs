@@ -334,7 +334,7 @@ fn to_csi(volume: api::Volume) -> csi::Volume {
 
 /// Whether an existing volume has the settings in `spec`, apart from its size.
 fn is_same(there: &api::Volume, spec: &VolumeSpec) -> bool {
-    let differences: VolumeSpec = spec.changes_from(&VolumeSpec::from(there).or(&VolumeSpec::defaults()));
+    let differences: VolumeSpec = spec.changes_from(&there.into());
     differences.replicas.is_none()
         // A clone is encrypted if its source is.
         && (differences.encrypted.is_none() || there.origin.is_some())
