@@ -21,6 +21,7 @@ use crate::donors::was_fenced;
 use crate::group::Group;
 use crate::layout::{self, Candidate, Layout};
 use crate::observation::Observation;
+use crate::policy::VolumePolicy;
 use crate::records::VolumeRecord;
 use crate::shape::WITNESS_POOL;
 
@@ -214,7 +215,16 @@ impl<'a> Targets<'a> {
     }
 
     fn why_no_node(&self, group: &Group<'_>, member: &Member, in_pool: String) -> Blocked {
-        match group.members.iter().find(|own| own.is_witness()) {
+        let policy: Option<&VolumePolicy> = group.volume.map(|volume| &volume.policy);
+        let witness: Option<&Member> = group.members.iter().find(|own| own.is_witness());
+        if let Some(policy) = policy
+            && let Some(node) = witness.and_then(|witness| self.catalogue.nodes.get(&witness.node))
+            && !policy.allows_zone(node.zone())
+        {
+            let zones: String = policy.terms.zones.join(", ");
+            return Blocked::NoNodeInZones { zones, in_pool };
+        }
+        match witness {
             Some(witness) if !member.is_witness() && self.could_replace_witness(group) => Blocked::OnlyWitnessNode {
                 in_pool,
                 node: self.catalogue.node_name(witness.node),

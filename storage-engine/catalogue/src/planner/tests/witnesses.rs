@@ -14,6 +14,7 @@ use crate::samples::{disk, node};
 use crate::shape::{Shape, WITNESS_POOL};
 use crate::tests::fixtures::{advance_move, move_replica};
 use crate::{Command, Fate, MaintenanceCommand, MoveStep, PlacementCommand, PolicyChange, TenancyCommand, Terms};
+use crate::{TenancyCommand, Terms};
 
 const VOLUME: GroupId = GroupId::FIRST_VOLUME;
 
@@ -277,6 +278,20 @@ fn one_copy_is_counted_for_every_replica_count() {
         scene.lose(lost);
         assert_eq!(scene.has_one_copy(), expected, "{count} replicas without {lost:?}");
     }
+}
+
+#[test]
+fn a_witness_outside_the_zones_is_not_blamed_for_a_lack_of_nodes() {
+    let mut scene = Scene::new(3, &[&[1]]);
+    scene.zones("abc");
+    scene.reach_count(2);
+    let terms = Terms {
+        zones: vec!["a".to_owned()],
+        ..Terms::default()
+    };
+    let command = TenancyCommand::SetTerms(VOLUME, Terms::default(), terms).into();
+    let refusal = admission::zone_change(&scene.catalogue, &scene.seen(), VOLUME, &command).unwrap_err();
+    assert!(refusal.to_string().contains("its zones (a)"), "{refusal}");
 }
 
 #[test]
