@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId, RequestId};
-use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use cairn_catalogue::commands::encryption::WantedEncryption;
 use cairn_catalogue::commands::requests::check_volume as check_request;

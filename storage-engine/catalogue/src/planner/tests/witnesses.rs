@@ -14,7 +14,6 @@ use crate::samples::{disk, node};
 use crate::shape::{Shape, WITNESS_POOL};
 use crate::tests::fixtures::{advance_move, move_replica};
 use crate::{Command, Fate, MaintenanceCommand, MoveStep, PlacementCommand, PolicyChange, TenancyCommand, Terms};
-use crate::{TenancyCommand, Terms};
 
 const VOLUME: GroupId = GroupId::FIRST_VOLUME;
 
