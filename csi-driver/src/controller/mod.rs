@@ -25,7 +25,7 @@ pub(crate) mod size;
 mod snapshot_class;
 mod snapshots;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 
 use cairn_api::control as api;
@@ -334,16 +334,17 @@ fn to_csi(volume: api::Volume) -> csi::Volume {
 
 /// Whether an existing volume has the settings in `spec`, apart from its size.
 fn is_same(there: &api::Volume, spec: &VolumeSpec) -> bool {
-    let differences: VolumeSpec = spec.changes_from(&there.into());
-    differences.replicas.is_none()
+    let all: VolumeSpec = spec.changes_from(&there.into());
+    let differences = VolumeSpec {
+        size_bytes: None,
+        labels: BTreeMap::new(),
         // A clone is encrypted if its source is.
-        && (differences.encrypted.is_none() || there.origin.is_some())
-        && (differences.iops, differences.bandwidth) == (None, None)
-        && (differences.pool.is_none() || spec.pool.as_ref() == Some(&there.pool))
-        && (there.terms.is_none() || (differences.tenant.is_none() && differences.zones.is_none()))
-        && (differences.spread, differences.points, differences.bin_s) == (None, None, None)
-        && differences.sector_size.is_none()
-        && differences.key_name.is_none_or(|name| name.is_empty())
+        encrypted: all.encrypted.filter(|_| there.origin.is_none()),
+        pool: all.pool.filter(|pool| *pool != there.pool),
+        key_name: all.key_name.filter(|name| !name.is_empty()),
+        ..all
+    };
+    differences.is_empty()
 }
 
 /// Returns the value of a mandatory request field, or `INVALID_ARGUMENT` if it is empty.
@@ -607,6 +608,12 @@ mod tests {
             ("points", "false", "true"),
             ("bin", "default", "1h"),
             ("spread", "best", "strict"),
+            ("witness-full", "wait", "alone"),
+            ("iops-per-gib", "none", "2"),
+            ("locality", "preferred", "follow"),
+            ("zones", "", "a"),
+            ("tenant", "", "shop"),
+            ("sleep-after", "0s", "1h"),
         ] {
             assert!(matches(name, same) && !matches(name, other), "{name}");
         }
