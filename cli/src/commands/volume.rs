@@ -1,6 +1,7 @@
 //! `cairn volume …`: requests a change, then waits until it has taken effect.
 
 use cairn_api::control::{self, VolumeState};
+use cairn_api::holder::AttachedTo;
 use cairn_api::reserved::Owner;
 use cairn_api::spec::VolumeSpec;
 use cairn_client::{Client, Pauses};
@@ -411,7 +412,12 @@ pub(crate) async fn detach(context: &Context, args: &DetachArgs) -> Result<(), C
             epoch: reply.epoch,
         }),
         Err(error) => {
-            let remedy = "disconnect its clients first, or fence them with --force: their writes fail from then on";
+            let volume: Result<control::Volume, CliError> = context.volume(name).await;
+            let remedy: &str = if volume.is_ok_and(|volume| volume.attachment() == AttachedTo::Fence) {
+                "only its copy can lift this fence: see `cairn copy promote` and `cairn copy release`"
+            } else {
+                "disconnect its clients first, or fence them with --force: their writes fail from then on"
+            };
             Err(explain(context, error, name, args.force, remedy).await)
         }
     }

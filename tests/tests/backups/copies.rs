@@ -186,6 +186,9 @@ fn nobody_uses_a_standby_until_it_is_released() -> Result<()> {
         west.cluster
             .command("volume delete data")
             .exits_with(6, &["its copy"])?;
+        west.cluster
+            .command("volume detach data")
+            .exits_with(6, &["cairn copy promote"])?;
         east.ok("delete s3/shop")?;
         json(east.cluster, "collect s3")?;
         let snapshots: Value = east.cluster.typed("snapshot list")?;
