@@ -1,4 +1,4 @@
-//! What the statuses of rollbacks, undeletions and reverts of several PVCs have in common.
+//! What the statuses of rollbacks, undeletions and reverts have in common.
 
 use kube::KubeSchema;
 use schemars::JsonSchema;

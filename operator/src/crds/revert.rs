@@ -92,10 +92,10 @@ pub(crate) struct VolumeRevertStatus {
     /// The snapshot of the content before the revert. Another VolumeRevert to it undoes this one.
     #[serde(default)]
     pub(crate) undo_snapshot: String,
-    /// With otherClaims or keepDays: the revert's progress.
+    /// The revert's progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) progress: Option<Progress>,
-    /// With otherClaims or keepDays: the revert of each PVC.
+    /// The revert of each PVC.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) reverts: Vec<ClaimRevert>,
 }

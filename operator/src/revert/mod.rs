@@ -1,154 +1,203 @@
-//! The `VolumeRevert` controller.
-//!
-//! A revert with `otherClaims` or `keepDays` is a [`request`] with phases, in [`multi_pvc`]: it reserves its volumes, its deletion
-//! aborts it, and its snapshots expire. Any other is carried out here, as one revert by the engines. It has no finalizer, leaves no record
-//! on its volume, and keeps its snapshots. [`target`] has what both need.
+//! The `VolumeRevert` controller: a [`request`] that reverts one PVC or several, all or none.
 //!
 //! The undo snapshot is named after the object's uid, and the engines begin only one revert for each name. So an
-//! operator that is killed before it writes the status does not revert twice. A request expires, so that a forgotten
-//! one does not run at a later restart of a pod.
+//! operator that is killed before it writes the status does not revert twice.
 
-mod multi_pvc;
 mod target;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use cairn_api::control::{RevertPlan, RevertProgress};
+use cairn_api::control::RevertStage;
 use cairn_api::units::ByteSize;
-use cairn_client::{Engines, Failure, Kind, revert};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use k8s_openapi::jiff::Timestamp;
-use kube::ResourceExt;
-use kube::api::Api;
-use kube::runtime::controller::Action;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
-use crate::conditions::{Finding, conditions, transitions};
-use crate::context::{Context, Error, write_status};
-use crate::crds::{VolumeRevert, VolumeRevertStatus};
-use crate::undo::pending::{FAILED, REVERTED, REVERTING, has_phases, has_reason};
-use crate::undo::request::{self, CONFIRMATION_S, RESTORED};
-use crate::undo::reverts;
-use crate::{decoding, health};
-
-const MANAGER: &str = "cairn-operator-revert";
+use crate::context::{Context, Error};
+use crate::crds::{ClaimRevert, Phase, Progress, VolumeRevert, VolumeRevertStatus};
+use crate::decoding;
+use crate::undo::consistency;
+use crate::undo::request::{self, Pass, Request, Step, misplaced};
+use crate::undo::reverts::{Group, KEEP_DAYS, Member, snapshot_names};
 
 pub(crate) async fn run(context: Arc<Context>) {
-    decoding::control(context.watching.clone(), context, reconcile).await;
+    decoding::control(context.watching.clone(), context, request::reconcile::<VolumeRevert>).await;
 }
 
-fn waiting(why: String) -> Finding {
-    Finding::underway("Ready", "Waiting", why)
-}
-
-async fn reconcile(cached: Arc<VolumeRevert>, context: Arc<Context>) -> Result<Action, Error> {
-    if has_phases(&cached) {
-        return request::reconcile(cached, context).await;
+impl Request for VolumeRevert {
+    fn parts(status: &mut Self::Status) -> (&mut Option<Progress>, &mut Vec<Condition>) {
+        (&mut status.progress, &mut status.conditions)
     }
-    let reverts: Api<VolumeRevert> = Api::namespaced(context.client.clone(), &cached.namespace().unwrap_or_default());
-    // The object is read from the API server, because the cache may lack its latest status.
-    let Some(object) = decoding::get(&reverts, &cached.name_any())
-        .await?
-        .filter(|own| !has_reason(own, &[REVERTED, FAILED]) && own.metadata.deletion_timestamp.is_none())
-    else {
-        return Ok(Action::await_change());
-    };
-    let old: VolumeRevertStatus = object.status.clone().unwrap_or_default();
-    let mut status: VolumeRevertStatus = old.clone();
-    let finding: [Finding; 1] = [match step(&context, &object, &mut status).await {
-        Err(Error::Engine(failure)) if matches!(failure.kind, Kind::NotFound | Kind::Usage | Kind::Conflict) => {
-            Finding::bad("Ready", FAILED, failure.what)
-        }
-        Err(Error::Engine(failure)) if !has_reason(&object, &[REVERTING]) => waiting(failure.what),
-        other => other?,
-    }];
-    let generation: i64 = object.metadata.generation.unwrap_or_default();
-    status.conditions = conditions(&old.conditions, &finding, generation);
-    write_status(&context.client, MANAGER, &object, &status).await?;
-    context
-        .emit_events(&object, &transitions(&old.conditions, &finding))
-        .await;
-    Ok(Action::requeue(Duration::from_secs(2)))
-}
 
-async fn step(context: &Context, object: &VolumeRevert, status: &mut VolumeRevertStatus) -> Result<Finding, Error> {
-    let engines: Engines = health::engines(context).await?;
-    let [undo, _]: [String; 2] = reverts::snapshot_names(&object.uid().unwrap_or_default());
-    let volume: String = target::volume(&context.client, object).await?;
-    if !status.snapshot.is_empty() {
-        match revert::progress(&engines, &volume, &undo).await {
-            Err(failure) if failure.kind == Kind::Conflict && !has_reason(object, &[REVERTING]) => {}
-            progress => return Ok(begun(&progress?, undo, status)),
+    fn reason(phase: Phase) -> &'static str {
+        match phase {
+            Phase::Planning | Phase::Planned | Phase::Stopping => "Waiting",
+            Phase::Succeeded => "Reverted",
+            Phase::Failed => "RevertFailed",
+            _ => "Reverting",
         }
     }
-    check_current(object)?;
-    // Otherwise this revert would begin as soon as another request's reservation ends, and leave one of that request's
-    // PVCs at a different time than the rest.
-    reverts::require_unreserved(&reverts::read(&engines, &volume).await?, &object.spec.claim, "")?;
-    if status.snapshot.is_empty() {
-        let plan: RevertPlan = choose(context, &engines, object, &volume).await?;
-        (status.plan, status.volume, status.snapshot) = (describe(&plan), volume, plan.to);
-        return Ok(waiting("the snapshot is chosen".to_owned()));
+
+    fn status_or_default(&self) -> Self::Status {
+        with_progress(&self.spec.claim, self.status.clone().unwrap_or_default())
     }
-    if let Some(pod) = target::running_pod(&context.client, object).await? {
-        return Ok(waiting(format!("pod {pod} uses the PVC: scale its workload to zero")));
+
+    async fn step(&self, pass: &Pass<'_>, status: &mut Self::Status) -> Result<Step, Error> {
+        if pass.phase == Phase::Planning {
+            return plan(self, pass, status).await;
+        }
+        let needs_all: bool = matches!(pass.phase, Phase::Planned | Phase::Stopping | Phase::Reverting);
+        let group: Group<'_> = Group::of(pass, &status.reverts, needs_all).await?;
+        let (waiting, next): (Option<String>, Phase) = match pass.phase {
+            Phase::Planned => {
+                let pod: Option<String> = target::running_pod(pass.client, self).await?;
+                (
+                    pod.map(|pod| format!("pod {pod} uses a PVC: stop its workload")),
+                    Phase::Stopping,
+                )
+            }
+            Phase::Stopping => (group.reserve().await.map(|()| group.attached())?, Phase::Reverting),
+            Phase::Reverting => (group.revert().await?, Phase::Starting),
+            Phase::Starting => (
+                release(self, &group, RevertStage::Reverted).await.map(|()| None)?,
+                Phase::Succeeded,
+            ),
+            Phase::TakingBack => (group.take_back().await, Phase::Restarting),
+            Phase::Restarting => (
+                release(self, &group, RevertStage::Prepared).await.map(|()| None)?,
+                Phase::Failed,
+            ),
+            other => return Err(misplaced(other)),
+        };
+        if next == Phase::Succeeded {
+            [status.undo_snapshot, _] = snapshot_names(&pass.uid);
+        }
+        Ok(waiting.map_or(Step::Next(next), Step::Wait))
     }
-    let plan: RevertPlan = revert::plan(&engines, &volume, &status.snapshot, None).await?;
-    let progress: RevertProgress = revert::begin(&engines, &volume, &plan, &undo).await?;
-    status.plan = describe(&plan);
-    Ok(begun(&progress, undo, status))
 }
 
-fn check_current(object: &VolumeRevert) -> Result<(), Failure> {
-    let age_s: i64 = object
-        .creation_timestamp()
-        .map_or(0, |created| Timestamp::now().as_second() - created.0.as_second());
-    let why: &str = if object.labels().contains_key(RESTORED) {
-        "it was restored from a backup"
-    } else if age_s > CONFIRMATION_S.cast_signed() {
-        "it could not begin within an hour"
-    } else {
-        return Ok(());
+async fn plan(object: &VolumeRevert, pass: &Pass<'_>, status: &mut VolumeRevertStatus) -> Result<Step, Error> {
+    status.volume = target::volume(pass.client, object).await?;
+    let to: String = target::moment(pass.client, object, &status.volume).await?;
+    let mut members: Vec<Member> = Vec::new();
+    for claim in target::claims(object) {
+        members.push(Member::find(pass, claim, "", &to).await?);
+    }
+    target::require_complete(pass.client, object).await?;
+    let group: Group<'_> = Group { pass, members };
+    let reverts: Vec<ClaimRevert> = group.plan(false).await?;
+    if !object.spec.allow_different_instants {
+        consistency::require_one(&group, &reverts, |_, _| true, "set allowDifferentInstants: true").await?;
+    }
+    if let Some(own) = reverts.iter().find(|own| own.claim == object.spec.claim) {
+        let (write, trim): (ByteSize, ByteSize) = (ByteSize(own.write_bytes), ByteSize(own.trim_bytes));
+        status.plan = format!("to {}: {write} to write back, {trim} to discard", own.time);
+        status.snapshot.clone_from(&own.snapshot);
+    }
+    status.reverts = reverts;
+    group.keep(keep_days(object)).await?;
+    Ok(Step::Next(Phase::Planned))
+}
+
+async fn release(object: &VolumeRevert, group: &Group<'_>, stage: RevertStage) -> Result<(), Error> {
+    match keep_days(object) {
+        Some(_) => group.release(stage).await,
+        None => group.release_without_record(stage).await,
+    }
+}
+
+/// The days after which the revert's snapshots are deleted; `None` if they stay.
+fn keep_days(object: &VolumeRevert) -> Option<u16> {
+    let default: Option<u16> = (!object.spec.other_claims.is_empty()).then_some(KEEP_DAYS);
+    object.spec.keep_days.or(default)
+}
+
+/// Stored data: the progress of a revert whose status has only a condition, as release 0.1.0 wrote it for a single PVC.
+/// Without this, a finished revert would run again. One that was waiting is planned again.
+fn with_progress(claim: &str, mut status: VolumeRevertStatus) -> VolumeRevertStatus {
+    let is_reported = |phase: &Phase| {
+        let reason: &str = VolumeRevert::reason(*phase);
+        status.conditions.iter().any(|own| own.reason == reason)
     };
-    Err(Failure::new(
-        Kind::Conflict,
-        format!("nothing was reverted, because {why}"),
-        "",
-    ))
+    let mut begun = [Phase::Succeeded, Phase::Failed, Phase::Reverting].into_iter();
+    if status.progress.is_none()
+        && let Some(phase) = begun.find(is_reported)
+    {
+        status.progress = Some(Progress {
+            phase,
+            ..Progress::default()
+        });
+        status.reverts = vec![ClaimRevert {
+            claim: claim.to_owned(),
+            volume: status.volume.clone(),
+            snapshot: status.snapshot.clone(),
+            ..ClaimRevert::default()
+        }];
+    }
+    status
 }
 
-/// Chooses the snapshot to revert to. A recovery point is made permanent at once, so that it does not expire while the
-/// revert waits.
-async fn choose(
-    context: &Context,
-    engines: &Engines,
-    object: &VolumeRevert,
-    volume: &str,
-) -> Result<RevertPlan, Error> {
-    target::require_complete(&context.client, object).await?;
-    let time: Option<&Time> = object.spec.time.as_ref();
-    let unix_s: Option<u64> = time.and_then(|time| time.0.as_second().try_into().ok());
-    let to: String = target::moment(&context.client, object, volume).await?;
-    let plan: RevertPlan = revert::plan(engines, volume, &to, unix_s).await?;
-    revert::check(volume, &plan)?;
-    revert::keep(engines, volume, &plan).await?;
-    Ok(plan)
-}
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
 
-fn describe(plan: &RevertPlan) -> String {
-    format!(
-        "to {}: {} to write back, {} to discard",
-        cairn_backup::time_text(plan.unix_s),
-        ByteSize(plan.write_bytes),
-        ByteSize(plan.trim_bytes)
-    )
-}
+    use super::*;
+    use crate::undo::reverts::is_pending;
 
-fn begun(progress: &RevertProgress, undo: String, status: &mut VolumeRevertStatus) -> Finding {
-    status.undo_snapshot = undo;
-    match progress.obstacle.as_str() {
-        _ if progress.done => Finding::good("Ready", REVERTED, "pods can use the PVC again"),
-        "" => Finding::underway("Ready", REVERTING, format!("at {}%", reverts::percent(progress))),
-        obstacle => Finding::underway("Ready", REVERTING, format!("it waits: {obstacle}")),
+    fn object(spec: &Value, status: Value) -> VolumeRevert {
+        let mut object = crate::fakes::resource("VolumeRevert", "shop", "it", spec);
+        object["status"] = status;
+        serde_json::from_value(object).unwrap()
+    }
+
+    fn condition(reason: &str) -> Value {
+        let ready = json!({"type": "Ready", "status": "False", "reason": reason, "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+        json!({"conditions": [ready], "volume": "v", "snapshot": "noon"})
+    }
+
+    #[test]
+    fn a_revert_is_pending_for_its_pvcs_until_it_has_ended() {
+        let phase = |phase: &str| json!({"progress": {"phase": phase, "since": 0}});
+        let (one, two) = (
+            json!({"claim": "wal"}),
+            json!({"claim": "data", "otherClaims": ["wal"]}),
+        );
+        for (spec, status, expected) in [
+            (&one, Value::Null, false),
+            (&one, phase("Planned"), true),
+            (&one, condition("Reverting"), true),
+            (&one, condition("RevertFailed"), false),
+            (&one, condition("Reverted"), false),
+            (&two, Value::Null, false),
+            (&two, phase("Planned"), true),
+            (&two, phase("Failed"), false),
+        ] {
+            let object = object(spec, status);
+            assert_eq!(
+                ["wal", "log"].map(|claim| is_pending(&object, claim)),
+                [expected, false],
+                "{object:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_status_without_progress_goes_on_from_its_condition() {
+        let stored = |reason: &str| object(&json!({"claim": "wal"}), condition(reason));
+        assert_eq!(
+            ["Waiting", "Reverting", "Reverted", "RevertFailed"].map(|reason| stored(reason).phase()),
+            [Phase::Planning, Phase::Reverting, Phase::Succeeded, Phase::Failed]
+        );
+        let reverts = stored("Reverting").status_or_default().reverts;
+        assert_eq!(
+            [&reverts[0].claim, &reverts[0].volume, &reverts[0].snapshot],
+            ["wal", "v", "noon"]
+        );
+    }
+
+    #[test]
+    fn only_a_single_pvc_keeps_its_snapshots_by_default() {
+        let days = |spec: Value| keep_days(&object(&spec, Value::Null));
+        assert_eq!(days(json!({"claim": "a"})), None);
+        assert_eq!(days(json!({"claim": "a", "keepDays": 2})), Some(2));
+        assert_eq!(days(json!({"claim": "a", "otherClaims": ["b"]})), Some(KEEP_DAYS));
     }
 }

@@ -1,4 +1,4 @@
-//! Carries out rollbacks, undeletions and reverts of several PVCs (`docs/internals/undo.md`).
+//! Carries out rollbacks, undeletions and reverts (`docs/internals/undo.md`).
 //!
 //! | module | what it does |
 //! |---|---|
@@ -6,7 +6,6 @@
 //! | [`reverts`] | reverts all of some volumes, or none |
 //! | [`consistency`] | refuses targets that are not of one instant |
 //! | [`writers`] | refuses a revert of only some of the PVCs that a pod writes |
-//! | [`pending`] | tells whether a `VolumeRevert` has yet to act |
 //! | [`rollback`] | `WorkloadRollback` |
 //! | [`undelete`] | `VolumeUndelete` |
 //! | [`expiry`] | deletes the snapshots that reverts leave |
@@ -16,7 +15,6 @@
 pub(crate) mod consistency;
 mod crash;
 mod expiry;
-pub(crate) mod pending;
 mod permissions;
 pub(crate) mod request;
 pub(crate) mod reverts;

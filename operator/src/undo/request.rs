@@ -1,4 +1,4 @@
-//! Drives a rollback, an undeletion or a multi-PVC revert (a request) through its phases.
+//! Drives a rollback, an undeletion or a revert (a request) through its phases.
 //!
 //! Each pass reads the request afresh, does the work of its phase, and then records the next one. So all work must be
 //! repeatable. A finalizer turns the deletion of an unfinished request into an abort. One pass runs at a time for each
@@ -31,10 +31,10 @@ use crate::{decoding, health};
 const MANAGER: &str = "cairn-operator-undo";
 const FINALIZER: &str = "cairn.storage/undo";
 /// Velero's label on the objects that it restores. It restores no status, so such a request would run again.
-pub(crate) const RESTORED: &str = "velero.io/restore-name";
+const RESTORED: &str = "velero.io/restore-name";
 
 /// How long a request may wait to begin, so that a forgotten one does not run unexpectedly later.
-pub(crate) const CONFIRMATION_S: u64 = 3600;
+const CONFIRMATION_S: u64 = 3600;
 const WAIT_S_MAX: u64 = 600;
 /// How long a refusal by the API server is retried, since the plugin lends permissions just after it creates the
 /// request.

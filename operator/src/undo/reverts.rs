@@ -17,9 +17,9 @@ use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use kube::api::Api;
 use kube::{Client, ResourceExt as _};
 
-use super::request::{Pass, refusal};
+use super::request::{Pass, Request as _, refusal};
 use crate::context::Error;
-use crate::crds::{ClaimRevert, VolumeRevert};
+use crate::crds::{ClaimRevert, Phase, VolumeRevert};
 use crate::{binding, decoding, snapshots};
 
 /// How long a revert's snapshots stay by default.
@@ -31,7 +31,7 @@ pub(crate) fn snapshot_names(uid: &str) -> [String; 2] {
     ["", "-back"].map(|end| format!("{UNDO_PREFIX}{uid}{end}"))
 }
 
-pub(crate) fn percent(progress: &RevertProgress) -> u64 {
+fn percent(progress: &RevertProgress) -> u64 {
     progress.reverted_bytes / (progress.size_bytes / 100).max(1)
 }
 
@@ -56,24 +56,20 @@ pub(crate) async fn volume_of(client: &Client, namespace: &str, claim: &str, rec
 }
 
 pub(super) async fn get(pass: &Pass<'_>, name: &str) -> Result<Volume, Failure> {
-    read(&pass.engines().await?, name).await
+    let (engines, request) = (pass.engines().await?, GetVolumeRequest { name: name.to_owned() });
+    let found = engines.call("cannot read a volume", async move |client| {
+        client.get_volume(request.clone()).await
+    });
+    Ok(found.await?.into_inner())
 }
 
 /// Refuses a volume that is reserved for a request other than the one with this uid.
-pub(crate) fn require_unreserved(volume: &Volume, claim: &str, uid: &str) -> Result<(), Error> {
+fn require_unreserved(volume: &Volume, claim: &str, uid: &str) -> Result<(), Error> {
     let Some(other) = volume.reservation().filter(|own| own.uid != uid) else {
         return Ok(());
     };
     let what = format!("PVC {claim} is being reverted for {}", other.request);
     Err(refusal(Kind::Conflict, what, ""))
-}
-
-pub(crate) async fn read(engines: &Engines, name: &str) -> Result<Volume, Failure> {
-    let request = GetVolumeRequest { name: name.to_owned() };
-    let found = engines.call("cannot read a volume", async move |client| {
-        client.get_volume(request.clone()).await
-    });
-    Ok(found.await?.into_inner())
 }
 
 pub(super) async fn has_snapshot(engines: &Engines, volume: &str, name: &str) -> Result<bool, Failure> {
@@ -121,6 +117,14 @@ async fn delete_snapshots(engines: &Engines, volume: &str, names: Vec<String>) -
         }
     }
     Ok(())
+}
+
+/// Whether a `VolumeRevert` may still revert this PVC. One that is being planned checks for conflicts itself.
+pub(crate) fn is_pending(object: &VolumeRevert, claim: &str) -> bool {
+    let (phase, spec) = (object.phase(), &object.spec);
+    phase != Phase::Planning
+        && !phase.is_final()
+        && (spec.claim == claim || spec.other_claims.iter().any(|own| own == claim))
 }
 
 /// Whether a request has kept a recovery point, and has not reverted the volume to it.
@@ -251,9 +255,9 @@ impl<'a> Group<'a> {
     async fn require_no_rival(&self) -> Result<(), Error> {
         let api: Api<VolumeRevert> = Api::namespaced(self.pass.client.clone(), &self.pass.namespace);
         for other in decoding::list(&api).await? {
-            let is_pending = |member: &&Member| super::pending::is_pending(&other, &member.claim);
+            let is_contested = |member: &&Member| is_pending(&other, &member.claim);
             if other.uid().as_ref() != Some(&self.pass.uid)
-                && let Some(member) = self.members.iter().find(is_pending)
+                && let Some(member) = self.members.iter().find(is_contested)
             {
                 let what = format!(
                     "VolumeRevert {} is about to revert PVC {}",
@@ -332,11 +336,14 @@ impl<'a> Group<'a> {
         Ok(self.members.iter().zip(plans).map(describe).collect())
     }
 
-    /// Turns the target recovery points into snapshots, so that they are not dropped, and has them expire after `days`.
-    pub(crate) async fn keep(&self, days: u16) -> Result<(), Error> {
+    /// Turns the target recovery points into snapshots, so that they are not dropped. With `days`, a record has the
+    /// request's snapshots expire after that time.
+    pub(crate) async fn keep(&self, days: Option<u16>) -> Result<(), Error> {
         for member in &self.members {
             let plan: RevertPlan = member.plan(self.pass).await?;
-            if member.record(self.pass).is_none() {
+            if let Some(days) = days
+                && member.record(self.pass).is_none()
+            {
                 let new = RevertRecord {
                     kept: if plan.is_point { plan.to.clone() } else { String::new() },
                     expires_unix_s: now_unix_s() + u64::from(days) * DAY_S,
@@ -400,6 +407,21 @@ impl<'a> Group<'a> {
                     stage
                 };
                 self.set_stage(member, old.clone(), next).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::release`], for a request whose snapshots do not expire. Its records end with the reservations.
+    pub(crate) async fn release_without_record(&self, stage: RevertStage) -> Result<(), Error> {
+        for member in &self.members {
+            if let Some(own) = member.record(self.pass) {
+                let spare: Vec<String> = match stage {
+                    RevertStage::Prepared => snapshot_names(&self.pass.uid).into(),
+                    RevertStage::Reserved | RevertStage::Reverted => Vec::new(),
+                };
+                end_record(&self.pass.engines().await?, &member.volume.name, own, spare).await?;
+                self.pass.changed("released", &member.claim);
             }
         }
         Ok(())

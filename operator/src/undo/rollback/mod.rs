@@ -104,7 +104,10 @@ async fn prepare(
     let next: Phase = match status.plan.as_ref().filter(|_| pass.phase == Phase::Planned) {
         None => Phase::Planned,
         Some(shown) if plan::is_same(shown, &plan) => {
-            Group::of(pass, &plan.reverts, true).await?.keep(KEEP_DAYS).await?;
+            Group::of(pass, &plan.reverts, true)
+                .await?
+                .keep(Some(KEEP_DAYS))
+                .await?;
             Phase::Stopping
         }
         Some(_) => return Err(changed(&workload)),

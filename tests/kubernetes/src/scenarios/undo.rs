@@ -65,18 +65,45 @@ fn revert(cluster: &Cluster) -> Result<()> {
     )?;
     cluster.shows("kubectl get volumesnapshot -n shop noon", " true ", 1)?;
     cluster.run("kubectl exec -n shop deployment/web -- sh -c 'printf x >>/data/starts'")?;
-    for (name, spec) in [
-        ("foreign", json!({"claim": "data-db-0", "volumeSnapshot": "noon"})),
-        ("early", json!({"claim": "web", "time": "2001-01-01T00:00:00+02:00"})),
-        ("back", json!({"claim": "web", "volumeSnapshot": "noon"})),
+    for (name, spec, words) in [
+        (
+            "foreign",
+            json!({"claim": "data-db-0", "volumeSnapshot": "noon"}),
+            "RevertFailed",
+        ),
+        (
+            "early",
+            json!({"claim": "web", "time": "2001-01-01T00:00:00+02:00"}),
+            "as old as",
+        ),
+        ("back", json!({"claim": "web", "volumeSnapshot": "noon"}), "uses a PVC"),
+        (
+            "rival",
+            json!({"claim": "web", "volumeSnapshot": "noon"}),
+            "back is about to revert",
+        ),
     ] {
         create("VolumeRevert", name, spec)?;
+        says(name, words)?;
     }
-    says("foreign", "RevertFailed")
-        .and_then(|()| says("early", "as old as"))
-        .and_then(|()| says("back", "uses the PVC"))?;
+    cluster.shows(
+        "kubectl get volumerevert -n shop back -o jsonpath={.status.plan}",
+        "to write back",
+        1,
+    )?;
     cluster.typed("scale -n shop deployment/web --replicas=0")?;
     says("back", "Reverted")?;
+    // Without keepDays, no record is left that would let the undo snapshot expire with its object.
+    let undo: String = cluster.typed("get volumerevert -n shop back -o jsonpath={.status.undoSnapshot}")?;
+    cluster.typed("delete volumerevert -n shop back")?;
+    create("VolumeRevert", "forth", json!({"claim": "web", "snapshot": undo}))?;
+    says("forth", "Reverted")?;
+    create(
+        "VolumeRevert",
+        "again",
+        json!({"claim": "web", "volumeSnapshot": "noon"}),
+    )?;
+    says("again", "Reverted")?;
     cluster.typed("scale -n shop deployment/web --replicas=1")?;
     await_starts(cluster, ["aa", "aa", "aaa"])
 }

@@ -123,6 +123,7 @@ fn other_requests(app: &App<'_>) -> Result<()> {
         "forgotten",
         &json!({"claim": "own-db-0", "snapshot": spec["snapshot"]}),
     )?;
+    app.until("get volumerevert forgotten -o wide | grep 'uses a PVC'")?;
     app.cairn(UNDO, 4, "VolumeRevert forgotten is about to revert")?;
     app.kubectl("delete volumerevert forgotten")?;
     app.cluster
