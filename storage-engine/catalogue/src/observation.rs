@@ -15,13 +15,27 @@ use crate::vote::Verdict;
 /// The description of a replica that is reachable but lags.
 pub(crate) const CATCHING_UP: &str = "is catching up";
 
+/// Why a node's disks cannot be used. Each text follows the node's name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each message describes its case")]
+pub enum NodeProblem {
+    #[error("does not answer")]
+    Unreachable,
+    #[error("does not answer, another engine does")]
+    OtherEngine,
+    #[error("{}", cairn_api::features::TOO_OLD)]
+    TooOld,
+    #[error("is stopping")]
+    Stopping,
+}
+
 /// A node's answer to the meta leader's latest poll.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeReport {
     /// The node.
     pub node: NodeId,
     /// The node's usable disks with their free bytes, or why there are none.
-    pub disks: Result<Vec<(DiskId, u64)>, String>,
+    pub disks: Result<Vec<(DiskId, u64)>, NodeProblem>,
 }
 
 /// A replica's role in its group, as the replica itself reports it.

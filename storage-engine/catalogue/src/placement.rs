@@ -236,7 +236,7 @@ fn details(layout: &Layout<'_>, seen: &Observation, request: &PlacementRequest<'
             _ if !request.allows(node.zone()) => {
                 format!("in zone '{}', not in {}", node.zone(), request.zones.join(" or "))
             }
-            (Err(problem), _) => problem.clone(),
+            (Err(problem), _) => problem.to_string(),
             _ if seen.isolated.contains(&node.id) => "is cut off from the replication network".to_owned(),
             _ if disks.iter().all(|own| seen.failing.contains(&own.disk.id)) => "its disk is failing".to_owned(),
             (Ok(_), 0) => "no healthy disk with free space".to_owned(),
@@ -389,7 +389,7 @@ mod tests {
         let mut reports = reports(&[(1, GIB), (2, 0)]);
         reports.nodes.push(NodeReport {
             node: node(3),
-            disks: Err("does not answer".to_owned()),
+            disks: Err(crate::observation::NodeProblem::Unreachable),
         });
         let error = place(&catalogue, &reports, &PlacementRequest::new(3, DEFAULT_POOL))
             .unwrap_err()

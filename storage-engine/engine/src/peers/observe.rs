@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::features::{Feature, OLDEST_RULES, TOO_OLD};
+use cairn_api::features::{Feature, OLDEST_RULES};
 use cairn_api::ids::{DiskId, NodeId};
-use cairn_catalogue::observation::{NodeReport, Observation};
+use cairn_catalogue::observation::{NodeProblem, NodeReport, Observation};
 use cairn_catalogue::{Catalogue, Group, NodeRecord};
 
 use super::quorum;
@@ -15,11 +15,8 @@ use super::{convert, feature_gates, node, route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
-/// The problem reported for a node whose engine is unreachable.
-pub(crate) const SILENT: &str = "does not answer";
-
 /// A node's status, or the problem that the planner reports instead.
-pub(crate) type Answer = (NodeId, Result<api::NodeInfo, String>);
+pub(crate) type Answer = (NodeId, Result<api::NodeInfo, NodeProblem>);
 
 /// Asks all nodes at once; the answers are in the catalogue's order.
 pub(crate) async fn ask_everyone(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<Answer> {
@@ -36,7 +33,10 @@ fn confirms_catalogue(catalogue: &Catalogue, node: &NodeRecord, info: &api::Node
 }
 
 /// What the ready engines of a large cluster have reported in the last seconds, where it confirms the catalogue.
-pub(crate) fn only_reported(engine: &Engine, catalogue: &Catalogue) -> BTreeMap<NodeId, Result<api::NodeInfo, String>> {
+pub(crate) fn only_reported(
+    engine: &Engine,
+    catalogue: &Catalogue,
+) -> BTreeMap<NodeId, Result<api::NodeInfo, NodeProblem>> {
     // A node may be able to send reports and still be unreachable.
     let unreachable: BTreeSet<NodeId> = engine.planning.unreachable();
     let (reports, now) = (engine.planning.reports(), engine.planning.now());
@@ -55,7 +55,7 @@ pub(crate) fn only_reported(engine: &Engine, catalogue: &Catalogue) -> BTreeMap<
 
 /// The status of every node: its recent report where [`only_reported`] has one, and else its answer to a request.
 pub(crate) async fn reported(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<Answer> {
-    let mut told: BTreeMap<NodeId, Result<api::NodeInfo, String>> = only_reported(engine, catalogue);
+    let mut told: BTreeMap<NodeId, Result<api::NodeInfo, NodeProblem>> = only_reported(engine, catalogue);
     told.extend(ask_some(engine, catalogue, |node| !told.contains_key(&node)).await);
     told.into_iter().collect()
 }
@@ -85,13 +85,13 @@ pub(crate) async fn ask_some(
     let mut told: Vec<Answer> = Vec::with_capacity(asked.len());
     for (node, answer) in asked {
         let info = match answer.await {
-            Ok(Ok(info)) if info.node_id != node.to_string() => Err("does not answer, another engine does"),
-            Ok(Ok(info)) if info.rules < OLDEST_RULES => Err(TOO_OLD),
-            Ok(Ok(info)) if info.state() == api::NodeState::Draining => Err("is stopping"),
+            Ok(Ok(info)) if info.node_id != node.to_string() => Err(NodeProblem::OtherEngine),
+            Ok(Ok(info)) if info.rules < OLDEST_RULES => Err(NodeProblem::TooOld),
+            Ok(Ok(info)) if info.state() == api::NodeState::Draining => Err(NodeProblem::Stopping),
             Ok(Ok(info)) => Ok(info),
-            Ok(Err(_)) | Err(_) => Err(SILENT),
+            Ok(Err(_)) | Err(_) => Err(NodeProblem::Unreachable),
         };
-        told.push((node, info.map_err(str::to_owned)));
+        told.push((node, info));
     }
     told
 }
@@ -118,7 +118,7 @@ fn reports(told: &[Answer]) -> Vec<NodeReport> {
     let free = |info: &api::NodeInfo| healthy_disks(info).map(|(id, disk)| (id, disk.free_bytes)).collect();
     let report = |(node, info): &Answer| NodeReport {
         node: *node,
-        disks: info.as_ref().map(free).map_err(String::clone),
+        disks: info.as_ref().map(free).map_err(|problem| *problem),
     };
     told.iter().map(report).collect()
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_catalogue::names::DEFAULT_POOL;
-use cairn_catalogue::observation::Observation;
+use cairn_catalogue::observation::{NodeProblem, Observation};
 use cairn_catalogue::placement::{self, NoPlace, PlacementRequest};
 use cairn_catalogue::{Catalogue, DiskRecord};
 use tonic::{Request, Response, Status};
 
-use super::observe::{self, SILENT, healthy_disks};
+use super::observe::{self, healthy_disks};
 use super::quorum;
 use super::{convert, route};
 use crate::state::Engine;
@@ -105,7 +105,7 @@ fn place_with_unreachable(
     let mut silent: BTreeSet<NodeId> = BTreeSet::new();
     for place in 0..seen.nodes.len() {
         let report = &mut seen.nodes[place];
-        let is_silent = report.disks.as_ref().is_err_and(|problem| problem == SILENT);
+        let is_silent = report.disks == Err(NodeProblem::Unreachable);
         if request.near.contains(&report.node) || !(seen.isolated.remove(&report.node) || is_silent) {
             continue;
         }
@@ -224,7 +224,7 @@ mod tests {
         let report = |number: u8| NodeReport {
             node: node(number),
             disks: match silent.contains(&number) {
-                true => Err(SILENT.to_owned()),
+                true => Err(NodeProblem::Unreachable),
                 false => Ok(vec![(disk(number), 1 << 30)]),
             },
         };
@@ -282,7 +282,10 @@ mod tests {
         assert_eq!(place(5, &[2, 4]), nodes(&[1, 2, 3, 4, 5]));
         assert_eq!(place(3, &[1, 2, 4]), nodes(&[1, 3, 5]), "no more than lack");
         let refused = place(3, &[1, 2, 3, 4]).unwrap_err().to_string();
-        assert!(refused.contains("there is 1") && refused.contains(SILENT), "{refused}");
+        assert!(
+            refused.contains("there is 1") && refused.contains("does not answer"),
+            "{refused}"
+        );
         assert!(place(1, &[1, 2, 3, 4, 5]).is_err());
     }
 }

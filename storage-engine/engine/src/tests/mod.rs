@@ -24,7 +24,6 @@ use tonic::Code;
 use crate::config::{Config, Overrides};
 use crate::daemon::{self, DaemonError};
 use crate::fakes::World;
-use crate::peers::observe::SILENT;
 use crate::tests::replacement::until;
 
 const STALL_MAX: Duration = Duration::from_secs(60);
@@ -305,7 +304,9 @@ impl Bench {
         loop {
             match self.client(number).create_volume(request.clone()).await {
                 Err(refusal)
-                    if are_all_running && refusal.message().contains(SILENT) && begun.elapsed() < STALL_MAX => {}
+                    if are_all_running
+                        && refusal.message().contains("does not answer")
+                        && begun.elapsed() < STALL_MAX => {}
                 answer => return answer.map(tonic::Response::into_inner),
             }
         }

@@ -8,7 +8,7 @@ use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::compaction::{self, CompactionPoint, Reader};
 use cairn_catalogue::duties::{self, Duty};
-use cairn_catalogue::observation::{NodeReport, Observation, ReplicaReport, ReplicaRole};
+use cairn_catalogue::observation::{NodeProblem, NodeReport, Observation, ReplicaReport, ReplicaRole};
 use cairn_catalogue::planner::{Planner, Proposal, Settings};
 use cairn_catalogue::steps::{self, Step};
 use cairn_catalogue::vote::{self, Vote, Watcher};
@@ -417,7 +417,7 @@ impl World {
             });
             seen.nodes.push(NodeReport {
                 node: *id,
-                disks: disks.ok_or_else(|| "does not answer".to_owned()),
+                disks: disks.ok_or(NodeProblem::Unreachable),
             });
         }
         seen

@@ -21,7 +21,7 @@ use std::time::Duration;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
 
 use super::{Explanation, Planner, Settings};
-use crate::observation::{NodeReport, Observation, ReplicaReport, ReplicaRole};
+use crate::observation::{NodeProblem, NodeReport, Observation, ReplicaReport, ReplicaRole};
 use crate::samples::{add_volume, disk, node, record, run, sample};
 use crate::tests::fixtures::{advance_move, replica_created, replica_dropped};
 use crate::tests::replacement::check_counts;
@@ -191,7 +191,7 @@ impl Scene {
             seen.capacities.extend(disks.iter().flatten().copied());
             seen.nodes.push(NodeReport {
                 node: record.id,
-                disks: disks.ok_or_else(|| "does not answer".to_owned()),
+                disks: disks.ok_or(NodeProblem::Unreachable),
             });
         }
         for group in self.catalogue.groups() {
