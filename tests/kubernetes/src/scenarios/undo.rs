@@ -93,7 +93,7 @@ fn revert(cluster: &Cluster) -> Result<()> {
     )?;
     cluster.typed("scale -n shop deployment/web --replicas=0")?;
     says("back", "Reverted")?;
-    // Without keepDays, no record is left that would let the undo snapshot expire with its object.
+    // Without keepDays, the undo snapshot outlives its object.
     let undo: String = cluster.typed("get volumerevert -n shop back -o jsonpath={.status.undoSnapshot}")?;
     cluster.typed("delete volumerevert -n shop back")?;
     create("VolumeRevert", "forth", json!({"claim": "web", "snapshot": undo}))?;
