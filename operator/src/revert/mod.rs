@@ -81,6 +81,9 @@ async fn plan(object: &VolumeRevert, pass: &Pass<'_>, status: &mut VolumeRevertS
     for claim in target::claims(object) {
         members.push(Member::find(pass, claim, "", &to).await?);
     }
+    if object.spec.time.is_some() {
+        members.iter_mut().for_each(Member::allow_time);
+    }
     target::require_complete(pass.client, object).await?;
     let group: Group<'_> = Group { pass, members };
     let reverts: Vec<ClaimRevert> = group.plan(false).await?;

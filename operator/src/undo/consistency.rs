@@ -64,8 +64,11 @@ pub(crate) async fn require_one(
     for (member, planned) in group.members.iter().zip(reverts) {
         // The plan gives a backup's snapshot a second name, under which it is in no group, so the requested name is
         // used.
-        let is_time: bool = cairn_backup::parse_instant(&member.to).is_ok();
-        let name: &str = if is_time { &planned.snapshot } else { &member.to };
+        let name: &str = if member.unix_s.is_some() {
+            &planned.snapshot
+        } else {
+            &member.to
+        };
         let engines: Engines = group.pass.engines().await?;
         let together_id: u64 = snapshots::find(&engines, &planned.volume, name)
             .await?

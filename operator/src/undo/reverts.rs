@@ -137,6 +137,8 @@ pub(crate) struct Member {
     pub(super) claim: String,
     pub(super) volume: Volume,
     pub(super) to: String,
+    /// The time that `to` stands for, if the user may have meant one.
+    pub(super) unix_s: Option<u64>,
 }
 
 impl Member {
@@ -146,7 +148,13 @@ impl Member {
             claim: claim.to_owned(),
             volume: get(pass, &name).await?,
             to: to.to_owned(),
+            unix_s: None,
         })
+    }
+
+    /// Lets the target stand for a time too, and not only for a snapshot of that name.
+    pub(crate) fn allow_time(&mut self) {
+        self.unix_s = cairn_backup::parse_instant(&self.to).ok();
     }
 
     /// The member for a volume whose PVC is gone, if the volume has this request's record.
@@ -159,6 +167,7 @@ impl Member {
             claim: own.claim.clone(),
             volume,
             to: own.snapshot.clone(),
+            unix_s: None,
         })
         .filter(|member| member.record(pass).is_some()))
     }
@@ -192,9 +201,8 @@ impl Member {
     }
 
     async fn plan(&self, pass: &Pass<'_>) -> Result<RevertPlan, Failure> {
-        let time: Option<u64> = cairn_backup::parse_instant(&self.to).ok();
         let plan: Result<RevertPlan, Failure> =
-            revert::plan(&pass.engines().await?, &self.volume.name, &self.to, time).await;
+            revert::plan(&pass.engines().await?, &self.volume.name, &self.to, self.unix_s).await;
         plan.map_err(|failure| Failure {
             what: format!("PVC {}: {}", self.claim, failure.what),
             ..failure

@@ -206,7 +206,10 @@ impl<'a> Past<'a> {
             self.members
                 .iter_mut()
                 .filter(|own| !is_undo || took_part(own))
-                .for_each(|own| own.to.clone_from(&spec.to));
+                .for_each(|own| {
+                    own.to.clone_from(&spec.to);
+                    own.allow_time();
+                });
             return Ok(());
         };
         let points: Vec<Option<u64>> = self.points(revision)?;
