@@ -48,13 +48,16 @@ impl Request for VolumeRevert {
         let group: Group<'_> = Group::of(pass, &status.reverts, needs_all).await?;
         let (waiting, next): (Option<String>, Phase) = match pass.phase {
             Phase::Planned => {
-                let pod: Option<String> = target::running_pod(pass.client, self).await?;
+                let pod: Option<String> = target::user(pass.client, self, group.attached().is_some()).await?;
                 (
                     pod.map(|pod| format!("pod {pod} uses a PVC: stop its workload")),
                     Phase::Stopping,
                 )
             }
-            Phase::Stopping => (group.reserve().await.map(|()| group.attached())?, Phase::Reverting),
+            Phase::Stopping => {
+                group.reserve().await?;
+                (group.detach().await?, Phase::Reverting)
+            }
             Phase::Reverting => (group.revert().await?, Phase::Starting),
             Phase::Starting => (
                 release(self, &group, RevertStage::Reverted).await.map(|()| None)?,

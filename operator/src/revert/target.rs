@@ -35,13 +35,21 @@ pub(super) async fn require_complete(client: &Client, revert: &VolumeRevert) -> 
     writers::require_all(client, &revert.namespace().unwrap_or_default(), &claims(revert)).await
 }
 
-/// The name of a running pod that uses one of the PVCs to revert.
-pub(super) async fn running_pod(client: &Client, revert: &VolumeRevert) -> Result<Option<String>, Error> {
+/// The name of a pod that uses one of the PVCs to revert. A pending one counts only if a volume `is_attached`, as for a
+/// failing init container. Otherwise it may wait for this very revert.
+pub(super) async fn user(client: &Client, revert: &VolumeRevert, is_attached: bool) -> Result<Option<String>, Error> {
     let named: BTreeSet<&str> = claims(revert);
     let pods: Vec<Value> = Objects::pods(client, &revert.namespace().unwrap_or_default())
         .list()
         .await?;
-    let is_user = |pod: &&Value| pod["status"]["phase"] == "Running" && named.iter().any(|claim| uses(pod, claim));
+    let phases: &[&str] = if is_attached {
+        &["Running", "Pending"]
+    } else {
+        &["Running"]
+    };
+    let is_user = |pod: &&Value| {
+        phases.contains(&objects::text(&pod["status"]["phase"])) && named.iter().any(|claim| uses(pod, claim))
+    };
     Ok(pods.iter().find(is_user).map(|pod| objects::name(pod).to_owned()))
 }
 

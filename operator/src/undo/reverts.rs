@@ -5,8 +5,8 @@
 //! uid, so none begins twice.
 
 use cairn_api::control::{
-    AdmitRevertsRequest, CancelRevertRequest, GetVolumeRequest, ProtectVolumeRequest, RevertPlan, RevertProgress,
-    RevertRecord, RevertStage, Volume,
+    AdmitRevertsRequest, CancelRevertRequest, DetachVolumeRequest, GetVolumeRequest, ProtectVolumeRequest, RevertPlan,
+    RevertProgress, RevertRecord, RevertStage, Volume,
 };
 use cairn_api::history::UNDO_PREFIX;
 use cairn_api::holder::AttachedTo;
@@ -433,6 +433,23 @@ impl<'a> Group<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Ends the attachments of clients that are gone, such as that of a dead node. The engines refuse that for others.
+    pub(crate) async fn detach(&self) -> Result<Option<String>, Error> {
+        for Member { volume, .. } in &self.members {
+            if matches!(volume.attachment(), AttachedTo::User(_)) && volume.shared_with.is_empty() {
+                let request = DetachVolumeRequest {
+                    name: volume.name.clone(),
+                    ..DetachVolumeRequest::default()
+                };
+                let engines: Engines = self.pass.engines().await?;
+                engines
+                    .glance(async move |client| client.detach_volume(request.clone()).await)
+                    .await;
+            }
+        }
+        Ok(self.attached())
     }
 
     pub(crate) fn attached(&self) -> Option<String> {

@@ -131,7 +131,10 @@ async fn stop(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan) -
     }
     let group: Group<'_> = Group::of(pass, &plan.reverts, true).await?;
     group.reserve().await?;
-    let waiting: Option<String> = workload.stop(pass).await?.or_else(|| group.attached());
+    let waiting: Option<String> = match workload.stop(pass).await? {
+        None => group.detach().await?,
+        stopping => stopping,
+    };
     // The rollout may have reached another PVC meanwhile.
     if waiting.is_none() && !plan::still_covers(pass, &workload, plan, object.spec.to.is_empty()).await? {
         return Err(changed(&workload));
