@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use cairn_api::control::RevertStage;
 use cairn_api::units::ByteSize;
+use cairn_client::Kind;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use crate::context::{Context, Error};
@@ -59,6 +60,10 @@ impl Request for VolumeRevert {
                 (group.detach().await?, Phase::Reverting)
             }
             Phase::Reverting => (group.revert().await?, Phase::Starting),
+            Phase::Starting if group.is_unreserved() => match group.follow().await {
+                Err(failure) if failure.kind == Kind::Conflict => (None, Phase::Failed),
+                waiting => (waiting?, Phase::Succeeded),
+            },
             Phase::Starting => (
                 release(self, &group, RevertStage::Reverted).await.map(|()| None)?,
                 Phase::Succeeded,
@@ -78,6 +83,9 @@ impl Request for VolumeRevert {
 }
 
 async fn plan(object: &VolumeRevert, pass: &Pass<'_>, status: &mut VolumeRevertStatus) -> Result<Step, Error> {
+    if Group::of(pass, &status.reverts, true).await?.has_begun().await? {
+        return Ok(Step::Next(Phase::Starting));
+    }
     status.volume = target::volume(pass.client, object).await?;
     let to: String = target::moment(pass.client, object, &status.volume).await?;
     let mut members: Vec<Member> = Vec::new();
@@ -117,27 +125,33 @@ fn keep_days(object: &VolumeRevert) -> Option<u16> {
 }
 
 /// Stored data: the progress of a revert whose status has only a condition, as release 0.1.0 wrote it for a single PVC.
-/// Without this, a finished revert would run again. One that was waiting is planned again.
+/// Without this, a finished revert would run again. One that was waiting is planned again, unless it has begun unnoticed.
+///
+/// One that has begun goes to `Starting`, which has no way back, and is only followed there. It has no reservation, so
+/// clients may write as soon as it ends, and beginning it again or taking it back would discard their data.
 fn with_progress(claim: &str, mut status: VolumeRevertStatus) -> VolumeRevertStatus {
-    let is_reported = |phase: &Phase| {
-        let reason: &str = VolumeRevert::reason(*phase);
-        status.conditions.iter().any(|own| own.reason == reason)
-    };
-    let mut begun = [Phase::Succeeded, Phase::Failed, Phase::Reverting].into_iter();
-    if status.progress.is_none()
-        && let Some(phase) = begun.find(is_reported)
-    {
-        status.progress = Some(Progress {
-            phase,
-            ..Progress::default()
-        });
-        status.reverts = vec![ClaimRevert {
-            claim: claim.to_owned(),
-            volume: status.volume.clone(),
-            snapshot: status.snapshot.clone(),
-            ..ClaimRevert::default()
-        }];
+    if status.progress.is_some() {
+        return status;
     }
+    let is_reported = |phase: &Phase| {
+        status
+            .conditions
+            .iter()
+            .any(|own| own.reason == VolumeRevert::reason(*phase))
+    };
+    let phase: Option<Phase> = [Phase::Succeeded, Phase::Failed, Phase::Starting]
+        .into_iter()
+        .find(is_reported);
+    status.progress = phase.map(|phase| Progress {
+        phase,
+        ..Progress::default()
+    });
+    status.reverts = Vec::from_iter((!status.snapshot.is_empty()).then(|| ClaimRevert {
+        claim: claim.to_owned(),
+        volume: status.volume.clone(),
+        snapshot: status.snapshot.clone(),
+        ..ClaimRevert::default()
+    }));
     status
 }
 
@@ -190,9 +204,9 @@ mod tests {
         let stored = |reason: &str| object(&json!({"claim": "wal"}), condition(reason));
         assert_eq!(
             ["Waiting", "Reverting", "Reverted", "RevertFailed"].map(|reason| stored(reason).phase()),
-            [Phase::Planning, Phase::Reverting, Phase::Succeeded, Phase::Failed]
+            [Phase::Planning, Phase::Starting, Phase::Succeeded, Phase::Failed]
         );
-        let reverts = stored("Reverting").status_or_default().reverts;
+        let reverts = stored("Waiting").status_or_default().reverts;
         assert_eq!(
             [&reverts[0].claim, &reverts[0].volume, &reverts[0].snapshot],
             ["wal", "v", "noon"]

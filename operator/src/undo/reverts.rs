@@ -474,6 +474,32 @@ impl<'a> Group<'a> {
         Ok(waiting)
     }
 
+    /// Whether no volume has this request's record, so that there is nothing to release.
+    pub(crate) fn is_unreserved(&self) -> bool {
+        self.members.iter().all(|member| member.record(self.pass).is_none())
+    }
+
+    pub(crate) async fn has_begun(&self) -> Result<bool, Error> {
+        let [undo, _]: [String; 2] = snapshot_names(&self.pass.uid);
+        for member in &self.members {
+            if has_snapshot(&self.pass.engines().await?, &member.volume.name, &undo).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Like [`Self::revert`], but fails instead of beginning a revert.
+    pub(crate) async fn follow(&self) -> Result<Option<String>, Failure> {
+        let ([undo, _], mut waiting): ([String; 2], Option<String>) = (snapshot_names(&self.pass.uid), None);
+        for member in &self.members {
+            let progress: RevertProgress =
+                revert::progress(&self.pass.engines().await?, &member.volume.name, &undo).await?;
+            waiting = waiting.or_else(|| member.unfinished(&progress));
+        }
+        Ok(waiting)
+    }
+
     /// Restores each volume's content from before the revert. A volume that has to wait does not block the others.
     pub(crate) async fn take_back(&self) -> Option<String> {
         let mut waiting: Option<String> = None;
