@@ -123,7 +123,7 @@ spec:
                   description: When the chosen snapshot was taken, and what the revert changes.
                   type: string
                 progress:
-                  description: "With otherClaims or keepDays: the revert's progress."
+                  description: The revert's progress.
                   nullable: true
                   properties:
                     failure:
@@ -171,7 +171,7 @@ spec:
                     - since
                   type: object
                 reverts:
-                  description: "With otherClaims or keepDays: the revert of each PVC."
+                  description: The revert of each PVC.
                   items:
                     description: The revert of one PVC.
                     properties:

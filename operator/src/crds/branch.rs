@@ -29,7 +29,7 @@ pub(crate) struct VolumeGrantSpec {
         inner(length(max = 63), regex(pattern = "^[a-z0-9][-a-z0-9]*$"))
     )]
     pub(crate) to: Vec<String>,
-    /// The UIDs that the namespaces in `to` may have. Unless set, each name is bound to the first namespace that has it.
+    /// The UIDs that the granted namespaces may have. Unless set, each name is bound to the first namespace that has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1000), inner(length(max = 63)))]
     pub(crate) uids: Option<Vec<String>>,

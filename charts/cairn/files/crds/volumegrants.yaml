@@ -47,7 +47,7 @@ spec:
                   minItems: 1
                   type: array
                 uids:
-                  description: The UIDs that those namespaces may have, instead of the first ones.
+                  description: The UIDs that the granted namespaces may have. Unless set, each name is bound to the first namespace that has it.
                   items:
                     maxLength: 63
                     type: string
