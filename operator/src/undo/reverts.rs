@@ -426,7 +426,7 @@ impl<'a> Group<'a> {
             if let Some(own) = member.record(self.pass) {
                 let spare: Vec<String> = match stage {
                     RevertStage::Prepared => snapshot_names(&self.pass.uid).into(),
-                    RevertStage::Reserved | RevertStage::Reverted => Vec::new(),
+                    _ => Vec::new(),
                 };
                 end_record(&self.pass.engines().await?, &member.volume.name, own, spare).await?;
                 self.pass.changed("released", &member.claim);
