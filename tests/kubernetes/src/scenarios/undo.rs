@@ -76,6 +76,11 @@ fn revert(cluster: &Cluster) -> Result<()> {
             json!({"claim": "web", "time": "2001-01-01T00:00:00+02:00"}),
             "as old as",
         ),
+        (
+            "dated",
+            json!({"claim": "web", "snapshot": "2099-01-01"}),
+            "RevertFailed",
+        ),
         ("back", json!({"claim": "web", "volumeSnapshot": "noon"}), "uses a PVC"),
         (
             "rival",
@@ -96,6 +101,8 @@ fn revert(cluster: &Cluster) -> Result<()> {
     // Without keepDays, the undo snapshot outlives its object.
     let undo: String = cluster.typed("get volumerevert -n shop back -o jsonpath={.status.undoSnapshot}")?;
     cluster.typed("delete volumerevert -n shop back")?;
+    let volume: String = cluster.typed("get pvc -n shop web -o jsonpath={.spec.volumeName}")?;
+    cluster.run(&format!("kubectl cairn volume attach {volume} --client gone"))?;
     create("VolumeRevert", "forth", json!({"claim": "web", "snapshot": undo}))?;
     says("forth", "Reverted")?;
     create(
