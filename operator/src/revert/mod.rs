@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use cairn_api::control::RevertStage;
 use cairn_api::units::ByteSize;
-use cairn_client::Kind;
+use cairn_client::{Failure, Kind};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use crate::context::{Context, Error};
@@ -24,6 +24,8 @@ pub(crate) async fn run(context: Arc<Context>) {
 }
 
 impl Request for VolumeRevert {
+    const PLANNING_S_MAX: u64 = request::CONFIRMATION_S;
+
     fn parts(status: &mut Self::Status) -> (&mut Option<Progress>, &mut Vec<Condition>) {
         (&mut status.progress, &mut status.conditions)
     }
@@ -35,6 +37,23 @@ impl Request for VolumeRevert {
             Phase::Failed => "RevertFailed",
             _ => "Reverting",
         }
+    }
+
+    fn message(phase: Phase) -> &'static str {
+        match phase {
+            Phase::Planning | Phase::Planned | Phase::Stopping => "the snapshot is chosen",
+            Phase::Succeeded => "pods can use the PVCs again",
+            _ => "the PVCs are being reverted",
+        }
+    }
+
+    /// See [`with_progress`] for a revert that has begun while its status says that it waits.
+    async fn reached(&self, pass: &Pass<'_>, status: &Self::Status) -> Result<Option<Phase>, Error> {
+        if pass.phase != Phase::Planning {
+            return Ok(None);
+        }
+        let group: Group<'_> = Group::of(pass, &status.reverts, true).await?;
+        Ok(group.has_begun().await?.then_some(Phase::Starting))
     }
 
     fn status_or_default(&self) -> Self::Status {
@@ -60,8 +79,15 @@ impl Request for VolumeRevert {
                 (group.detach().await?, Phase::Reverting)
             }
             Phase::Reverting => (group.revert().await?, Phase::Starting),
+            Phase::Starting if group.is_unreserved() && group.members.len() < status.reverts.len() => {
+                return Ok(Step::Fail(Failure::new(
+                    Kind::NotFound,
+                    "a PVC of the revert is gone",
+                    "",
+                )));
+            }
             Phase::Starting if group.is_unreserved() => match group.follow().await {
-                Err(failure) if failure.kind == Kind::Conflict => (None, Phase::Failed),
+                Err(failure) if failure.kind == Kind::Conflict => return Ok(Step::Fail(failure)),
                 waiting => (waiting?, Phase::Succeeded),
             },
             Phase::Starting => (
@@ -75,17 +101,16 @@ impl Request for VolumeRevert {
             ),
             other => return Err(misplaced(other)),
         };
-        if next == Phase::Succeeded {
-            [status.undo_snapshot, _] = snapshot_names(&pass.uid);
+        match pass.phase {
+            Phase::Reverting | Phase::Starting => [status.undo_snapshot, _] = snapshot_names(&pass.uid),
+            Phase::Restarting => status.undo_snapshot.clear(),
+            _ => {}
         }
         Ok(waiting.map_or(Step::Next(next), Step::Wait))
     }
 }
 
 async fn plan(object: &VolumeRevert, pass: &Pass<'_>, status: &mut VolumeRevertStatus) -> Result<Step, Error> {
-    if Group::of(pass, &status.reverts, true).await?.has_begun().await? {
-        return Ok(Step::Next(Phase::Starting));
-    }
     status.volume = target::volume(pass.client, object).await?;
     let to: String = target::moment(pass.client, object, &status.volume).await?;
     let mut members: Vec<Member> = Vec::new();

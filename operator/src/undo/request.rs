@@ -34,7 +34,7 @@ const FINALIZER: &str = "cairn.storage/undo";
 const RESTORED: &str = "velero.io/restore-name";
 
 /// How long a request may wait to begin, so that a forgotten one does not run unexpectedly later.
-const CONFIRMATION_S: u64 = 3600;
+pub(crate) const CONFIRMATION_S: u64 = 3600;
 const WAIT_S_MAX: u64 = 600;
 /// How long a refusal by the API server is retried, since the plugin lends permissions just after it creates the
 /// request.
@@ -43,6 +43,8 @@ const FORBIDDEN_S_MAX: u64 = 15;
 pub(crate) enum Step {
     Next(Phase),
     Wait(String),
+    /// A refusal that also ends a phase which has no way back.
+    Fail(Failure),
 }
 
 pub(crate) fn refusal(kind: Kind, what: impl Into<String>, remedy: impl Into<String>) -> Error {
@@ -105,10 +107,27 @@ pub(crate) trait Request:
     + Sync
     + 'static
 {
+    /// How long planning may wait, for example for the engines.
+    const PLANNING_S_MAX: u64 = WAIT_S_MAX;
+
     fn parts(status: &mut Self::Status) -> (&mut Option<Progress>, &mut Vec<Condition>);
 
     /// The reason of the condition `Ready` in this phase.
     fn reason(phase: Phase) -> &'static str;
+
+    /// The message of that condition if the request neither waits nor has failed.
+    fn message(_phase: Phase) -> &'static str {
+        ""
+    }
+
+    /// The phase that the request has reached without recording it. Nothing aborts the request before this is known.
+    fn reached(
+        &self,
+        _pass: &Pass<'_>,
+        _status: &Self::Status,
+    ) -> impl Future<Output = Result<Option<Phase>, Error>> + Send {
+        async { Ok(None) }
+    }
 
     fn step(&self, pass: &Pass<'_>, status: &mut Self::Status) -> impl Future<Output = Result<Step, Error>> + Send;
 
@@ -199,9 +218,10 @@ fn veto<K: Request>(object: &K, phase: Phase, age_s: u64) -> Option<&'static str
 }
 
 /// Classifies a phase's error as a refusal, which ends the request, or as transient, which makes it wait.
-fn judge(result: Result<Step, Error>, phase: Phase, age_s: u64) -> Result<Step, Failure> {
+fn judge<K: Request>(result: Result<Step, Error>, phase: Phase, age_s: u64) -> Result<Step, Failure> {
     let why: String = match result {
         Ok(Step::Next(next)) => return Ok(Step::Next(next)),
+        Ok(Step::Fail(failure)) => return Err(failure),
         Ok(Step::Wait(why)) => why,
         Err(error) if phase_after_refusal(phase).is_none() => error.to_string(),
         Err(Error::Engine(failure))
@@ -219,7 +239,12 @@ fn judge(result: Result<Step, Error>, phase: Phase, age_s: u64) -> Result<Step, 
         Err(Error::Kube(kube::Error::Api(status))) => status.message.clone(),
         Err(error) => error.to_string(),
     };
-    if matches!(phase, Phase::Planning | Phase::Stopping | Phase::Undeleting) && age_s > WAIT_S_MAX {
+    let wait_s_max: u64 = match phase {
+        Phase::Planning => K::PLANNING_S_MAX,
+        Phase::Stopping | Phase::Undeleting => WAIT_S_MAX,
+        _ => u64::MAX,
+    };
+    if age_s > wait_s_max {
         return Err(Failure::new(Kind::Unavailable, format!("timed out: {why}"), ""));
     }
     Ok(Step::Wait(why))
@@ -239,7 +264,11 @@ fn finding<K: Request>(progress: &Progress, why: &str) -> Finding {
         .chain(cause)
         .filter(|part| !part.is_empty())
         .collect();
-    Finding::new("Ready", state, K::reason(progress.phase), parts.join("; "))
+    let message: String = match parts.as_slice() {
+        [] => K::message(progress.phase).to_owned(),
+        parts => parts.join("; "),
+    };
+    Finding::new("Ready", state, K::reason(progress.phase), message)
 }
 
 async fn advance<K: Request>(context: &Context, api: &Api<K>, object: &K) -> Result<Action, Error> {
@@ -253,20 +282,23 @@ async fn advance<K: Request>(context: &Context, api: &Api<K>, object: &K) -> Res
     });
     let (phase, age_s): (Phase, u64) = (progress.phase, now_unix_s().saturating_sub(progress.since));
     let pass: Pass<'_> = Pass::new(context, object);
-    let result: Result<Step, Error> = match veto(object, phase, age_s) {
-        Some(why) => Err(refusal(Kind::Conflict, why, "")),
-        None => object.step(&pass, &mut status).await,
+    let reached: Result<Option<Phase>, Error> = object.reached(&pass, &status).await;
+    let result: Result<Step, Error> = match (reached, veto(object, phase, age_s)) {
+        (Ok(Some(reached)), _) => Ok(Step::Next(reached)),
+        (_, Some(why)) => Err(refusal(Kind::Conflict, why, "")),
+        (Err(error), None) => Err(error),
+        (Ok(None), None) => object.step(&pass, &mut status).await,
     };
-    let (next, why): (Phase, String) = match judge(result, phase, age_s) {
+    let (next, why): (Phase, String) = match judge::<K>(result, phase, age_s) {
         Ok(Step::Wait(why)) => (phase, why),
         Ok(Step::Next(next)) => (next, String::new()),
-        Err(failure) => {
+        Ok(Step::Fail(failure)) | Err(failure) => {
             progress.failure = Some(Cause {
                 exit_code: exit_code(failure.kind),
                 message: failure.what,
                 remedy: failure.remedy,
             });
-            (phase_after_refusal(phase).unwrap_or(phase), String::new())
+            (phase_after_refusal(phase).unwrap_or(Phase::Failed), String::new())
         }
     };
     if next != phase {
@@ -300,10 +332,22 @@ async fn advance<K: Request>(context: &Context, api: &Api<K>, object: &K) -> Res
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::crds::{VolumeRevert, WorkloadRollback};
+
+    #[test]
+    fn a_revert_may_plan_for_longer_and_fail_where_there_is_no_way_back() {
+        let waits = || Ok(Step::Wait(String::new()));
+        assert!(judge::<WorkloadRollback>(waits(), Phase::Planning, WAIT_S_MAX + 1).is_err());
+        assert!(judge::<VolumeRevert>(waits(), Phase::Planning, CONFIRMATION_S).is_ok());
+        let failure = Failure::new(Kind::Conflict, "cancelled", "");
+        assert!(judge::<VolumeRevert>(Ok(Step::Fail(failure)), Phase::Starting, 0).is_err());
+    }
 
     #[test]
     fn a_refusal_ends_only_what_can_be_taken_back() {
-        let ends = |kind: Kind, phase: Phase, age_s: u64| judge(Err(refusal(kind, "no", "")), phase, age_s).is_err();
+        let ends = |kind: Kind, phase: Phase, age_s: u64| {
+            judge::<WorkloadRollback>(Err(refusal(kind, "no", "")), phase, age_s).is_err()
+        };
         assert!(ends(Kind::Precondition, Phase::Reverting, 0));
         assert!(!ends(Kind::Precondition, Phase::TakingBack, u64::MAX));
         assert!(!ends(Kind::NotFound, Phase::Starting, u64::MAX));

@@ -467,7 +467,17 @@ impl<'a> Group<'a> {
         for member in &self.members {
             let progress: RevertProgress = match member.progress(self.pass, &undo).await? {
                 Some(progress) => progress,
-                None => member.begin(self.pass, &member.to, &undo).await?,
+                None => match member.begin(self.pass, &member.to, &undo).await {
+                    // The engines begin only one revert for each undo snapshot.
+                    Err(failure)
+                        if failure.kind == Kind::Conflict
+                            && has_snapshot(&self.pass.engines().await?, &member.volume.name, &undo).await? =>
+                    {
+                        let what = format!("the revert of PVC {} was cancelled", member.claim);
+                        return Err(refusal(Kind::Conflict, what, ""));
+                    }
+                    begun => begun?,
+                },
             };
             waiting = waiting.or_else(|| member.unfinished(&progress));
         }

@@ -104,7 +104,7 @@ fn revert(cluster: &Cluster) -> Result<()> {
     let volume: String = cluster.typed("get pvc -n shop web -o jsonpath={.spec.volumeName}")?;
     cluster.run(&format!("kubectl cairn volume attach {volume} --client gone"))?;
     create("VolumeRevert", "forth", json!({"claim": "web", "snapshot": undo}))?;
-    says("forth", "Reverted")?;
+    says("forth", "pods can use the PVCs again")?;
     create(
         "VolumeRevert",
         "again",
