@@ -130,7 +130,6 @@ pub(crate) async fn require_all(client: &Client, namespace: &str, named: &BTreeS
     if missing.is_empty() {
         return Ok(());
     }
-    // The remedy is part of the message, because the condition of a single-PVC revert shows no separate remedy.
     let what = format!(
         "the same workload also writes PVC {}, so a database on them may not recover: add these to otherClaims, or set allowDifferentInstants: true if they are independent",
         missing.join(", ")
