@@ -111,8 +111,26 @@ fn revert(cluster: &Cluster) -> Result<()> {
         json!({"claim": "web", "volumeSnapshot": "noon"}),
     )?;
     says("again", "Reverted")?;
+    lagging_statuses(cluster, &volume, &undo)?;
     cluster.typed("scale -n shop deployment/web --replicas=1")?;
     await_starts(cluster, ["aa", "aa", "aaa"])
+}
+
+/// Gives finished reverts old statuses without a reservation, such as an upgrade of the operator can leave.
+fn lagging_statuses(cluster: &Cluster, volume: &str, snapshot: &str) -> Result<()> {
+    for (name, phase, claim, words) in [
+        ("again", "Planning", "web", "Succeeded pods can use"),
+        ("early", "Starting", "web", "Failed cannot follow"),
+        ("dated", "Starting", "none", "Failed a PVC of the revert is gone"),
+    ] {
+        let own = json!({"claim": claim, "volume": volume, "snapshot": snapshot, "time": "", "writeBytes": 0, "trimBytes": 0});
+        let patch = json!({"status": {"progress": {"phase": phase, "since": 1, "failure": null}, "reverts": [own]}});
+        let object: String = format!("volumerevert -n shop {name}");
+        cluster.typed(&format!("patch {object} --subresource=status --type=merge -p {patch}"))?;
+        let fields: &str = "{.status.progress.phase} {.status.conditions[0].message}";
+        cluster.shows(&format!("kubectl get {object} -o 'jsonpath={fields}'"), words, 1)?;
+    }
+    Ok(())
 }
 
 fn undelete(cluster: &Cluster) -> Result<()> {
