@@ -120,7 +120,7 @@ pub(crate) trait Request:
         ""
     }
 
-    /// The phase that the request has reached without recording it. Nothing aborts the request before this is known.
+    /// The phase that the request has reached without recording it. It takes precedence over an abort.
     fn reached(
         &self,
         _pass: &Pass<'_>,
