@@ -24,13 +24,15 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(cairn_cli::run(cli)) {
+    let code: ExitCode = match runtime.block_on(cairn_cli::run(cli)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&error),
-    }
+    };
+    cairn_telemetry::flush_log();
+    code
 }
 
 fn fail(error: &CliError) -> ExitCode {
-    eprintln!("{}", report(error));
+    cairn_telemetry::to_stderr(&report(error));
     ExitCode::from(exit_code(error.kind))
 }

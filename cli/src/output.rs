@@ -39,9 +39,10 @@ fn not_json(error: &serde_json::Error) -> CliError {
     CliError::failed(format!("the result could not be written as JSON: {error}"), "")
 }
 
-/// Writes a line to stderr, and ignores a failure to do so.
+/// Writes a line to stderr, and ignores a failure to do so. A command that runs as a service starts a
+/// [`LogQueue`](cairn_telemetry::LogQueue) first, so that this cannot block it.
 pub(crate) fn remark(line: &str) {
-    let _ = writeln!(io::stderr(), "{}", printable_lines(line));
+    cairn_telemetry::to_stderr(&printable_lines(line));
 }
 
 pub(crate) fn to_stdout(text: &str) -> Result<(), CliError> {

@@ -19,6 +19,7 @@ fn asked_at(place: &str) -> Option<String> {
 pub(crate) fn point(place: &str) {
     if asked_at(place).is_some_and(|once| std::fs::remove_file(once).is_ok()) {
         tracing::error!(place, "ending here, as a test has asked");
+        cairn_telemetry::flush_log();
         std::process::abort();
     }
 }

@@ -51,7 +51,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use cairn_api::client::FILE_SERVER_PREFIX;
-use cairn_telemetry::Traces;
+use cairn_telemetry::{LineFormat, LogQueue, Logging, filter_from_env, to_stderr};
 use cairn_tls::{Credentials, Paths};
 use clap::Parser;
 use nix::sys::signal::{SigSet, Signal};
@@ -60,9 +60,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 use tonic::transport::server::Router;
-use tracing_subscriber::layer::SubscriberExt as _;
-use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::{EnvFilter, Layer as _};
 
 use device::Devices;
 use engine::Engines;
@@ -97,28 +94,16 @@ fn main() -> ExitCode {
     cairn_tls::private::forbid_core_dumps();
     outlive_hangups();
     let mode = Arguments::parse().mode;
-    // Only the plugins export traces: helper processes serve no CSI calls, and a keeper must not have threads yet.
-    let traces = match mode {
-        Mode::Controller(_) | Mode::Node(_) => Traces::begin("cairn-csi"),
-        _ => Ok(None),
-    };
-    let level = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    let has_log_file: bool = matches!(mode, Mode::Keep { .. } | Mode::StandIn(_));
-    let writer = move || {
-        if has_log_file {
-            log_file::bound();
-        }
-        cairn_telemetry::log_writer()
-    };
-    let lines = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(writer);
-    let sent = traces.as_ref().ok().and_then(Option::as_ref).map(Traces::layer);
-    tracing_subscriber::registry()
-        .with(sent)
-        .with(lines.with_filter(level))
-        .init();
-    if let Err(reason) = &traces {
-        tracing::error!("{reason}");
+    // Only the plugins queue their log and export traces. Both take threads, which a keeper must not have yet. No helper writes to the
+    // container's pipes, and none serves CSI calls.
+    let is_plugin: bool = matches!(mode, Mode::Controller(_) | Mode::Node(_));
+    let _log: Option<LogQueue> = is_plugin.then(LogQueue::start);
+    let mut logging = Logging::new(LineFormat::TextWithModule);
+    logging.service = is_plugin.then_some("cairn-csi");
+    if matches!(mode, Mode::Keep { .. } | Mode::StandIn(_)) {
+        logging.before_line = log_file::bound;
     }
+    let _traces = logging.start(filter_from_env());
     let result = match mode {
         Mode::Controller(settings) => run(run_controller(settings)),
         Mode::Node(settings) => run(run_node(settings)),
@@ -134,7 +119,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Kubernetes shows a container's last line in `kubectl describe`.
-            eprintln!("error: {error:#}");
+            to_stderr(&format!("error: {error:#}"));
             ExitCode::FAILURE
         }
     }

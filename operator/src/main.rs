@@ -70,7 +70,9 @@ mod undo;
 mod volume;
 
 use std::path::PathBuf;
+use std::process::ExitCode;
 
+use cairn_telemetry::{LineFormat, LogQueue, Logging, filter_from_env, to_stderr};
 use clap::{Parser, Subcommand};
 
 /// Reconciles StorageCluster and StoragePool objects with Cairn's engines.
@@ -112,15 +114,22 @@ enum Command {
     },
 }
 
-fn main() -> anyhow::Result<()> {
+fn main() -> ExitCode {
     cairn_tls::private::forbid_core_dumps();
-    let filter = tracing_subscriber::EnvFilter::try_from_default_env();
-    tracing_subscriber::fmt()
-        .with_env_filter(filter.unwrap_or_else(|_| "info".into()))
-        .with_writer(cairn_telemetry::log_writer)
-        .with_ansi(false)
-        .init();
-    match Arguments::parse().command {
+    let command: Command = Arguments::parse().command;
+    let _log = LogQueue::start();
+    let _traces = Logging::new(LineFormat::TextWithModule).start(filter_from_env());
+    match carry_out(command) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            to_stderr(&format!("Error: {error:?}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn carry_out(command: Command) -> anyhow::Result<()> {
+    match command {
         Command::Run(args) => tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()

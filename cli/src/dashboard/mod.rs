@@ -36,8 +36,8 @@ use tokio::net::TcpListener;
 use crate::args::{DashboardArgs, GlobalArgs};
 use crate::cluster_state::ClusterState;
 use crate::context::Context;
-use crate::error::CliError;
-use crate::output::Output;
+use crate::error::{CliError, report};
+use crate::output::{Output, remark};
 use crate::views::DashboardView;
 use access::{Access, Verdict};
 use forms::{Form, Forms};
@@ -121,7 +121,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: &DashboardArgs) -> Result<(),
         output: context.output,
         port: listener.local_addr().map_err(cannot_listen)?.port(),
     });
-    dashboard.tell_link()?;
+    let _log = cairn_telemetry::LogQueue::start();
+    dashboard.tell_link();
     if args.forwarded {
         // The dashboard shares the memory limit of an engine's pod, so the OOM killer should choose it first. Only
         // Linux has this file.
@@ -156,11 +157,18 @@ async fn handle(
 }
 
 impl Dashboard {
-    fn tell_link(&self) -> Result<(), CliError> {
-        self.output.show_line(&DashboardView {
+    /// Prints on a thread of its own, because nobody may be reading. Threads do not pile up: only a link that was read leads to another.
+    fn tell_link(&self) {
+        let view = DashboardView {
             port: self.port,
             path: self.access.entry(),
-        })
+        };
+        let output: Output = self.output;
+        std::thread::spawn(move || {
+            if let Err(error) = output.show_line(&view) {
+                remark(&report(&error));
+            }
+        });
     }
 
     /// Most clusters have the default name, so the beginning of the id tells those apart.
@@ -194,8 +202,8 @@ impl Dashboard {
             Verdict::Admitted(page) => page,
             Verdict::Refused(why) => return (StatusCode::FORBIDDEN, why).into_response(),
             Verdict::SignedIn { home, cookie } => {
-                // Prints a fresh link for another browser. That may fail harmlessly if the terminal is closed.
-                let _ = self.tell_link();
+                // Prints a fresh link for another browser.
+                self.tell_link();
                 return (
                     StatusCode::SEE_OTHER,
                     [(header::LOCATION, home), (header::SET_COOKIE, cookie)],

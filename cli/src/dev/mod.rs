@@ -81,6 +81,7 @@ async fn supervise(
         up = bring_up(global, args, layout.engines()) => up?,
     }
     output.show_line(&view(args, layout, fleet))?;
+    let _log = cairn_telemetry::LogQueue::start();
     loop {
         let restart_at = fleet.next_restart();
         tokio::select! {

@@ -16,11 +16,13 @@ pub(super) fn point(request: &str, place: &str) {
         && !passed.contains(&word)
     {
         tracing::error!(place, "ending here, as a test has asked");
+        cairn_telemetry::flush_log();
         let error: std::io::Error = Command::new(program)
             .args(std::env::args_os().skip(1))
             .env(PASSED, passed + &word)
             .exec();
         tracing::error!(%error, "cannot start again");
+        cairn_telemetry::flush_log();
         std::process::abort();
     }
 }

@@ -1,10 +1,7 @@
 //! The log: one line an event, to stderr.
 
-use cairn_telemetry::Traces;
-use tracing_subscriber::Layer as _;
+use cairn_telemetry::{LineFormat, Logging, Traces};
 use tracing_subscriber::filter::Targets;
-use tracing_subscriber::layer::SubscriberExt as _;
-use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::config::{LogConfig, LogFormat};
 
@@ -18,20 +15,14 @@ pub fn start(config: &LogConfig) -> Option<Traces> {
         .level
         .parse()
         .unwrap_or_else(|_| Targets::new().with_default(tracing_subscriber::filter::LevelFilter::INFO));
-    let layer = tracing_subscriber::fmt::layer().with_writer(cairn_telemetry::log_writer);
-    let layer = match config.format {
-        LogFormat::Human => layer.with_target(false).with_ansi(false).boxed(),
-        LogFormat::Json => layer.json().flatten_event(true).boxed(),
+    let format: LineFormat = match config.format {
+        LogFormat::Human => LineFormat::Text,
+        LogFormat::Json => LineFormat::Json,
     };
-    let traces = Traces::begin("cairn-engine");
-    let sent = traces.as_ref().ok().and_then(Option::as_ref).map(Traces::layer);
-    // An error means that a subscriber is already installed, as in tests.
-    let _ = tracing_subscriber::registry()
-        .with(sent)
-        .with(layer.with_filter(targets))
-        .try_init();
-    traces.unwrap_or_else(|reason| {
-        tracing::error!("{reason}");
-        None
-    })
+    let service: Option<&'static str> = Some("cairn-engine");
+    Logging {
+        service,
+        ..Logging::new(format)
+    }
+    .start(targets)
 }

@@ -10,6 +10,7 @@ use cairn_engine::args::Args;
 use cairn_engine::config::{COMMENTED_DEFAULT, Config, address_in};
 use cairn_engine::disks::real::Reactors;
 use cairn_engine::{certificate, check, daemon, export, limits, logs, relay};
+use cairn_telemetry::{LogQueue, to_stderr};
 use clap::{CommandFactory as _, Parser as _};
 use nix::sys::stat::{Mode, umask};
 
@@ -48,10 +49,11 @@ fn main() -> ExitCode {
     let Some(path) = &args.config else {
         return ExitCode::from(EXIT_USAGE);
     };
+    let _log = LogQueue::start();
     let config = match Config::load(path, &args.overrides()) {
         Ok(config) => config,
         Err(error) => {
-            eprintln!("cairn-engine: {error}");
+            to_stderr(&format!("cairn-engine: {error}"));
             return ExitCode::from(EXIT_USAGE);
         }
     };

@@ -9,8 +9,10 @@
 
 mod anonymous;
 mod log;
+mod queue;
 mod traces;
 
 pub use anonymous::without_names;
-pub use log::log_writer;
+pub use log::{LineFormat, Logging, filter_from_env};
+pub use queue::{LogQueue, flush_log, to_stderr};
 pub use traces::{Traces, answered, answering, asking};

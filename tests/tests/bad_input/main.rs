@@ -13,3 +13,4 @@ mod neighbours;
 mod peers;
 mod settings;
 mod strangers;
+mod unread_log;

@@ -185,6 +185,7 @@ fn replicate(worker: &CopyWorker, once: bool, metrics_file: Option<&Path>) -> Re
         }
         stepped.map_err(to_cli_error)?;
     } else {
+        let _log = cairn_telemetry::LogQueue::start();
         let mut last: Option<Result<(), Error>> = None;
         worker.run(
             &AtomicBool::new(false),

@@ -15,8 +15,8 @@ mod restore;
 mod sleep;
 mod targets;
 
+use cairn_telemetry::{LineFormat, LogQueue, Logging};
 use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::prelude::*;
 
 use crate::args::{BackupCommand, CopyCommand, GlobalArgs, TargetCommand, VolumeRepairArgs};
 use crate::error::CliError;
@@ -33,12 +33,10 @@ pub(crate) fn run_copy(global: &GlobalArgs, command: &CopyCommand) -> Result<(),
 
 /// Prints the backup library's warnings, its only way to report failures that do not stop it.
 fn log_warnings() {
-    let lines = tracing_subscriber::fmt::layer()
-        .with_writer(cairn_telemetry::log_writer)
-        .with_ansi(false)
-        .with_target(false);
-    let own: Targets = Targets::new().with_target("cairn_backup", LevelFilter::WARN);
-    drop(tracing_subscriber::registry().with(lines).with(own).try_init());
+    let own: Targets = Targets::new()
+        .with_target("cairn_backup", LevelFilter::WARN)
+        .with_target("cairn_telemetry", LevelFilter::WARN);
+    drop(Logging::new(LineFormat::Text).start(own));
 }
 
 /// Runs `command` on a separate thread and runtime, because the backup library blocks.
@@ -74,6 +72,7 @@ fn carry_out(job: &Job<'_>, command: &BackupCommand) -> Result<(), CliError> {
             force,
         }) => removal::remove(job, name, *keep_snapshots, *force),
         BackupCommand::Serve(woken) => {
+            let _log = LogQueue::start();
             log_warnings();
             sleep::serve(job, woken.keep_woken)
         }

@@ -35,6 +35,7 @@ pub(super) async fn start(settings: &FileServer, network: &Network) -> io::Resul
     let mut child: Child = command
         .arg(settings.epoch.to_string())
         .stdin(network.file()?)
+        .stdout(std::process::Stdio::null())
         .stderr(std::process::Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
