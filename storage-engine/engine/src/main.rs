@@ -3,6 +3,7 @@
 
 use std::io::Write as _;
 use std::net::{Ipv6Addr, SocketAddr};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -70,18 +71,7 @@ fn main() -> ExitCode {
         };
     }
     if args.check {
-        for warning in check::warnings(&config) {
-            eprintln!("cairn-engine: warning: {warning}");
-        }
-        let problems = check::problems(&config);
-        for problem in &problems {
-            eprintln!("cairn-engine: {problem}");
-        }
-        if !problems.is_empty() {
-            return ExitCode::from(EXIT_USAGE);
-        }
-        eprintln!("cairn-engine: {} is valid", path.display());
-        return ExitCode::SUCCESS;
+        return check_config(&config, path);
     }
     let _traces = logs::start(&config.log);
     match run(config, args.relay) {
@@ -91,6 +81,22 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Handles `--check`.
+fn check_config(config: &Config, path: &Path) -> ExitCode {
+    for warning in check::warnings(config) {
+        eprintln!("cairn-engine: warning: {warning}");
+    }
+    let problems = check::problems(config);
+    for problem in &problems {
+        eprintln!("cairn-engine: {problem}");
+    }
+    if !problems.is_empty() {
+        return ExitCode::from(EXIT_USAGE);
+    }
+    eprintln!("cairn-engine: {} is valid", path.display());
+    ExitCode::SUCCESS
 }
 
 /// Handles `--new-authority` and `--join`. `None` if neither was given.

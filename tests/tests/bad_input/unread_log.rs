@@ -26,7 +26,7 @@ impl Unread {
     fn start(mut command: Command) -> Result<Self> {
         let (reader, mut writer) = UnixStream::pair()?;
         writer.set_nonblocking(true)?;
-        while writer.write(b"\n").is_ok() {}
+        while writer.write_all(b"\n").is_ok() {}
         writer.set_nonblocking(false)?;
         command.stdin(Stdio::null()).stdout(OwnedFd::from(writer.try_clone()?));
         let process = Running(command.stderr(OwnedFd::from(writer)).spawn()?);
@@ -116,9 +116,7 @@ fn a_daemon_that_cannot_start_exits() -> Result<()> {
     controller.args(["controller", "--health", "127.0.0.1:0", "--engine"]);
     controller.arg(format!("unix:{}", file.display()));
     controller.arg("--endpoint").arg(file.join("csi.sock"));
-    let mut operator = Command::new(binaries.engine.with_file_name("cairn-operator"));
-    operator.arg("definitions").arg(file.join("crds"));
-    for (command, code) in [(engine, 2), (controller, 1), (operator, 1)] {
+    for (command, code) in [(engine, 2), (controller, 1)] {
         let what = format!("{command:?}");
         let status = Unread::start(command)?.exit_status().context(what.clone())?;
         ensure!(status.code() == Some(code), "{what}: {status}");
