@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::routing::get;
+use cairn_listener::http;
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::Ipv6V6Only;
 use tokio::net::{TcpListener, TcpSocket};
@@ -30,13 +31,16 @@ pub(crate) async fn serve(address: SocketAddr, engines: Engines, calls: Calls) -
         }
     };
     let metrics = move || async move { ([(header::CONTENT_TYPE, OPENMETRICS)], calls.text()) };
-    let router = Router::new()
+    let router: Router = Router::new()
         .route("/metrics", get(metrics))
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(is_ready));
     let listener = listen(address);
     let listener = listener.with_context(|| format!("cannot listen on {address} (--health)"))?;
-    axum::serve(listener, router).await?;
+    cairn_listener::serve(listener, http::limits("health"), move |(stream, _), slot| {
+        http::answer(stream, slot, router.clone())
+    })
+    .await;
     Ok(())
 }
 

@@ -51,15 +51,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use cairn_api::client::FILE_SERVER_PREFIX;
+use cairn_listener::{Limits, descriptors, grpc};
 use cairn_telemetry::{LineFormat, LogQueue, Logging, filter_from_env, to_stderr};
 use cairn_tls::{Credentials, Paths};
 use clap::Parser;
 use nix::sys::signal::{SigSet, Signal};
-use tokio::net::UnixListener;
+use tokio::net::{UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio_stream::wrappers::UnixListenerStream;
+use tonic::service::Routes;
 use tonic::transport::Server;
-use tonic::transport::server::Router;
 
 use device::Devices;
 use engine::Engines;
@@ -78,6 +78,9 @@ use settings::{Arguments, Mode};
 /// How long unavailable engines are retried. It is shorter than the sidecars' timeouts of 10 s and more, so that users
 /// are told a reason.
 const TIMEOUT: Duration = Duration::from_secs(6);
+
+/// The kubelet connects for each call. A sidecar calls at once, and exits if its connection is ever closed.
+const LIMITS: Limits = Limits::handshakes("csi", 256, Duration::from_secs(60)).with_proven(1024);
 
 /// Blocks SIGHUP, which must not kill a keeper. It conventionally asks for a reload, but files are reloaded
 /// automatically.
@@ -126,6 +129,7 @@ fn main() -> ExitCode {
 }
 
 fn run(work: impl Future<Output = Result<()>>) -> Result<()> {
+    descriptors::raise_limit();
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?
@@ -146,13 +150,12 @@ async fn run_controller(settings: settings::Controller) -> Result<()> {
         settings.shared_filesystems,
     );
     let calls = Calls::default();
-    let router = Server::builder()
-        .add_service(calls.of(IdentityServer::new(IdentityService::new(&engines))))
+    let routes = Routes::new(calls.of(IdentityServer::new(IdentityService::new(&engines))))
         .add_service(calls.of(GroupControllerServer::new(controller.clone())))
         .add_service(calls.of(SnapshotMetadataServer::new(controller.clone())))
         .add_service(calls.of(ControllerServer::new(controller)));
     tokio::select! {
-        served = serve(&settings.endpoint, router) => served,
+        served = serve(&settings.endpoint, routes) => served,
         served = health::serve(settings.health, engines.without_retries(), calls) => served,
     }
 }
@@ -220,12 +223,11 @@ async fn run_node(settings: settings::Node) -> Result<()> {
     }
     let endpoint = dir.join("csi.sock");
     let calls = Calls::default();
-    let router = Server::builder()
-        .add_service(calls.of(IdentityServer::new(IdentityService::new(&engines))))
+    let routes = Routes::new(calls.of(IdentityServer::new(IdentityService::new(&engines))))
         .add_service(calls.of(NodeServer::new(node)));
     let registration_socket = kubelet::registration_socket(&settings.kubelet_dir);
     let served: Result<()> = tokio::select! {
-        served = serve(&endpoint, router) => served,
+        served = serve(&endpoint, routes) => served,
         served = registration::serve(&registration_socket, &endpoint) => served,
         served = health::serve(settings.health, engines.without_retries(), calls) => served,
     };
@@ -236,7 +238,7 @@ async fn run_node(settings: settings::Node) -> Result<()> {
 }
 
 /// Serves gRPC on a Unix socket until SIGTERM.
-async fn serve(socket: &Path, router: Router) -> Result<()> {
+async fn serve(socket: &Path, routes: Routes) -> Result<()> {
     kubelet::prepare_socket_path(socket)
         .with_context(|| format!("cannot prepare the socket path {}", socket.display()))?;
     let listener = UnixListener::bind(socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
@@ -244,9 +246,8 @@ async fn serve(socket: &Path, router: Router) -> Result<()> {
     let ended = async move {
         terminate.recv().await;
     };
-    router
-        .serve_with_incoming_shutdown(UnixListenerStream::new(listener), ended)
-        .await?;
+    let greet = |stream: UnixStream| std::future::ready(Some(stream));
+    grpc::serve(Server::builder(), routes, listener, LIMITS, greet, ended).await?;
     // The kubelet should not find a socket on which nothing listens.
     let _ = std::fs::remove_file(socket);
     Ok(())

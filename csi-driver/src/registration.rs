@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cairn_listener::{Limits, Slot};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
@@ -24,6 +25,9 @@ use crate::protocol::registration::{PluginInfo, RegistrationStatus};
 
 /// How long the socket is gone after a failed registration. The kubelet looks at its plugins once a second.
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
+
+/// The kubelet needs one connection at a time.
+const LIMITS: Limits = Limits::handshakes("registration", 16, Duration::from_secs(60)).with_proven(16);
 
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The types of HTTP/2 frames.
@@ -63,29 +67,29 @@ pub(crate) async fn serve(socket: &Path, endpoint: &Path) -> Result<()> {
     clear()?;
     loop {
         let listener = UnixListener::bind(socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
-        answer_until_refused(listener, &message).await?;
+        answer_until_refused(listener, &message).await;
         clear()?;
         tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
-async fn answer_until_refused(listener: UnixListener, message: &[u8]) -> io::Result<()> {
+async fn answer_until_refused(listener: UnixListener, message: &[u8]) {
     let refused: Arc<Notify> = Arc::default();
-    loop {
-        let stream: UnixStream = tokio::select! {
-            accepted = listener.accept() => accepted?.0,
-            () = refused.notified() => return Ok(()),
-        };
+    let answering = cairn_listener::serve(listener, LIMITS, |stream, slot| {
         let (message, refused): (Vec<u8>, Arc<Notify>) = (message.to_vec(), Arc::clone(&refused));
-        tokio::spawn(async move {
-            if let Err(error) = converse(stream, &message, &refused).await {
+        async move {
+            if let Err(error) = converse(stream, &slot, &message, &refused).await {
                 tracing::debug!(%error, "the kubelet has hung up");
             }
-        });
+        }
+    });
+    tokio::select! {
+        () = answering => {}
+        () = refused.notified() => {}
     }
 }
 
-async fn converse(mut stream: UnixStream, answer: &[u8], refused: &Notify) -> io::Result<()> {
+async fn converse(mut stream: UnixStream, slot: &Slot, answer: &[u8], refused: &Notify) -> io::Result<()> {
     let mut preface = [0; PREFACE.len()];
     stream.read_exact(&mut preface).await?;
     if preface != *PREFACE {
@@ -107,6 +111,7 @@ async fn converse(mut stream: UnixStream, answer: &[u8], refused: &Notify) -> io
             PING if flags & ACK == 0 => send(&mut stream, PING, ACK, 0, &payload).await?,
             GOAWAY => return Ok(()),
             DATA => {
+                let _busy = slot.busy();
                 note(&payload, refused);
                 // A client may end the stream with an empty frame after its message.
                 if flags & END_STREAM == 0 {

@@ -7,12 +7,13 @@
 //! users who may create the pod.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use axum::body::{Body, to_bytes};
+use cairn_listener::Limits;
 use futures::future::join_all;
 use hyper::server::conn::http1;
 use hyper::{Request, Response, StatusCode};
@@ -29,8 +30,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::sync::watch;
+use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
 use crate::context::{Context, RETRY_PAUSE};
@@ -41,10 +42,8 @@ use crate::{binding, changed_blocks, volume};
 const NAME: &str = "cairn-affinity";
 const PORT: u16 = 7413;
 const CERTIFICATE_PAUSE: Duration = Duration::from_secs(30);
-const CONNECTION_TIME_MAX: Duration = Duration::from_secs(3);
-const CONNECTIONS_MAX: usize = 256;
-/// The limit for each source address, so that one pod's idle connections cannot lock the API server out.
-const CONNECTIONS_EACH_MAX: usize = 32;
+/// A connection has one request, for which the API server waits no longer than this.
+const LIMITS: Limits = Limits::handshakes("webhook", 256, Duration::from_secs(3));
 const BODY_BYTES_MAX: usize = 512 << 10;
 const CLAIMS_MAX: usize = 10;
 
@@ -98,33 +97,28 @@ async fn serve(context: &Context) -> Result<()> {
         (Ipv6Addr::UNSPECIFIED, PORT).into(),
         (Ipv4Addr::UNSPECIFIED, PORT).into(),
     ];
-    let (listener, places): (TcpListener, Arc<Semaphore>) = (
-        TcpListener::bind(&addresses[..]).await?,
-        Semaphore::new(CONNECTIONS_MAX).into(),
-    );
-    let mut peers: BTreeMap<IpAddr, Arc<Semaphore>> = BTreeMap::new();
-    loop {
-        let (acceptor, path): (TlsAcceptor, String) = acceptor(context).await?;
-        let until: Instant = Instant::now() + CERTIFICATE_PAUSE;
-        while let Ok(accepted) = timeout_at(until, listener.accept()).await {
-            let (stream, peer): (TcpStream, SocketAddr) = accepted?;
-            peers.retain(|_, own| Arc::strong_count(own) > 1);
-            let share: &Arc<Semaphore> = peers
-                .entry(peer.ip())
-                .or_insert_with(|| Semaphore::new(CONNECTIONS_EACH_MAX).into());
-            let Ok(own) = Arc::clone(share).try_acquire_owned() else {
-                continue;
-            };
-            let (place, work) = (
-                (own, Arc::clone(&places).acquire_owned().await?),
-                converse(acceptor.clone(), stream, context.client.clone(), path.clone()),
-            );
-            tokio::spawn(async move {
-                let result = timeout(CONNECTION_TIME_MAX, work).await;
-                tracing::debug!(?result, "reviewed a pod");
-                drop(place);
-            });
+    let listener: TcpListener = TcpListener::bind(&addresses[..]).await?;
+    let (renewed, current) = watch::channel(acceptor(context).await?);
+    let client: Client = context.client.clone();
+    let serving = cairn_listener::serve(listener, LIMITS, move |(stream, _), _| {
+        let (acceptor, path): (TlsAcceptor, String) = current.borrow().clone();
+        let work = converse(acceptor, stream, client.clone(), path);
+        async move {
+            let result: Result<()> = work.await;
+            tracing::debug!(?result, "reviewed a pod");
         }
+    });
+    tokio::select! {
+        () = serving => Ok(()),
+        failed = keep_renewing(context, &renewed) => failed,
+    }
+}
+
+/// Returns only with an error.
+async fn keep_renewing(context: &Context, current: &watch::Sender<(TlsAcceptor, String)>) -> Result<()> {
+    loop {
+        sleep(CERTIFICATE_PAUSE).await;
+        current.send_replace(acceptor(context).await?);
     }
 }
 

@@ -119,6 +119,7 @@ fn main() -> ExitCode {
     let command: Command = Arguments::parse().command;
     let _log = LogQueue::start();
     let _traces = Logging::new(LineFormat::TextWithModule).start(filter_from_env());
+    cairn_listener::descriptors::raise_limit();
     match carry_out(command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

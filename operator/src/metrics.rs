@@ -10,9 +10,8 @@ use anyhow::Context as _;
 use axum::Router;
 use axum::http::{HeaderMap, header};
 use axum::routing::get;
-use axum::serve::Listener;
-use cairn_tls::Credentials;
-use cairn_tls::scrape::Connection;
+use cairn_listener::http;
+use cairn_tls::{Credentials, scrape};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
@@ -69,26 +68,6 @@ pub(crate) fn encoded(registry: &Registry) -> String {
     text
 }
 
-/// A listener for clients with or without TLS.
-struct Scrapers {
-    listener: TcpListener,
-    credentials: Arc<Credentials>,
-}
-
-impl Listener for Scrapers {
-    type Io = Connection;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (Connection, SocketAddr) {
-        let (stream, address) = Listener::accept(&mut self.listener).await;
-        (Connection::new(stream, Some(Arc::clone(&self.credentials))), address)
-    }
-
-    fn local_addr(&self) -> std::io::Result<SocketAddr> {
-        self.listener.local_addr()
-    }
-}
-
 /// Serves `/metrics` and `/healthz` forever. Fails if the address cannot be bound.
 pub(crate) async fn serve(
     address: SocketAddr,
@@ -102,7 +81,7 @@ pub(crate) async fn serve(
         };
         ([(header::CONTENT_TYPE, OPENMETRICS)], page)
     };
-    let router = Router::new()
+    let router: Router = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/metrics", get(told));
     let mut listener = TcpListener::bind(address).await;
@@ -110,7 +89,15 @@ pub(crate) async fn serve(
         listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await;
     }
     let listener = listener.with_context(|| format!("cannot listen on {address} (--metrics)"))?;
-    axum::serve(Scrapers { listener, credentials }, router).await?;
+    cairn_listener::serve(listener, http::limits("metrics"), move |(stream, _), slot| {
+        let (greeting, router) = (scrape::greet(stream, Some(Arc::clone(&credentials))), router.clone());
+        async move {
+            if let Ok(connection) = greeting.await {
+                http::answer(connection, slot, router).await;
+            }
+        }
+    })
+    .await;
     Ok(())
 }
 

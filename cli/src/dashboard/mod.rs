@@ -31,6 +31,7 @@ use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse as _, Redirect, Response};
+use cairn_listener::http;
 use tokio::net::TcpListener;
 
 use crate::args::{DashboardArgs, GlobalArgs};
@@ -136,7 +137,11 @@ pub(crate) async fn run(global: &GlobalArgs, args: &DashboardArgs) -> Result<(),
         .fallback(handle)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(dashboard);
-    axum::serve(listener, router).await.map_err(cannot_listen)
+    cairn_listener::serve(listener, http::limits("dashboard"), move |(stream, _), slot| {
+        http::answer(stream, slot, router.clone())
+    })
+    .await;
+    Ok(())
 }
 
 /// Handles each request on a blocking thread, since pages wait for engines and for commands.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_api::freeze::{ANSWER_TIME_MAX, FREEZE_TIME_MAX};
+use cairn_listener::{Limits, Slot};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::process::{Child, Command};
@@ -21,6 +22,8 @@ use crate::device::Devices;
 use crate::mounts;
 use crate::{freezer, kubelet, names};
 
+/// The engine connects for each volume of a group snapshot, and names it at once.
+const LIMITS: Limits = Limits::handshakes("freeze", 256, ANSWER_TIME_MAX).with_proven(1024);
 const LINE_BYTES_MAX: u64 = 512;
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long a request waits for the volume's lock.
@@ -37,24 +40,19 @@ fn listen(socket: &Path, services: Arc<[NodeService]>) -> io::Result<()> {
     kubelet::prepare_socket_path(socket)?;
     let listener: UnixListener = UnixListener::bind(socket)?;
     fs::set_permissions(socket, Permissions::from_mode(0o600))?;
-    tokio::spawn(async move {
-        loop {
-            match listener.accept().await {
-                Ok((stream, _)) => drop(tokio::spawn(answer(stream, Arc::clone(&services)))),
-                Err(_) => sleep(PAUSE).await,
-            }
-        }
-    });
+    tokio::spawn(cairn_listener::serve(listener, LIMITS, move |stream, slot| {
+        let answering = answer(stream, slot, Arc::clone(&services));
+        async move { drop(answering.await) }
+    }));
     Ok(())
 }
 
-async fn answer(mut stream: UnixStream, services: Arc<[NodeService]>) -> io::Result<()> {
+async fn answer(mut stream: UnixStream, slot: Slot, services: Arc<[NodeService]>) -> io::Result<()> {
     let mut line = String::new();
-    timeout(
-        ANSWER_TIME_MAX,
-        BufReader::new((&mut stream).take(LINE_BYTES_MAX)).read_line(&mut line),
-    )
-    .await??;
+    BufReader::new((&mut stream).take(LINE_BYTES_MAX))
+        .read_line(&mut line)
+        .await?;
+    let _busy = slot.busy();
     let volume: &str = line.trim_end();
     let mut stream: std::os::unix::net::UnixStream = stream.into_std()?;
     let Some(service) = services

@@ -15,9 +15,10 @@ use cairn_tls::{Credentials, CredentialsError, private};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio_stream::wrappers::UnixListenerStream;
+use tonic::service::Routes;
 
 use crate::access::Gate;
+use crate::certificate;
 use crate::config::Config;
 use crate::control::takeover;
 use crate::control::{ControlService, differences, scrub, verify};
@@ -33,7 +34,6 @@ use crate::state::channels::MESSAGE_BYTES_MAX;
 use crate::state::nbd_tls::NbdTls;
 use crate::state::{Addresses, Engine};
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
-use crate::{certificate, limits};
 
 /// How long a stopping engine waits for its Raft leaderships to be transferred.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,10 +47,6 @@ const ADDRESS_PAUSE: Duration = Duration::from_millis(500);
 
 /// The size limit of a request. The largest is the one that bootstraps a cluster of a thousand nodes.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
-/// Concurrent requests per connection. Another engine makes a few for each volume that is being changed.
-const STREAMS_MAX: u32 = 1024;
-/// The interval and the timeout of HTTP/2 keep-alive pings.
-const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// Why the engine could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -197,7 +193,7 @@ pub async fn run(
 ) -> Result<(), DaemonError> {
     let _lock = identity::lock(&config.data_dir)?;
     restrict_files(&config);
-    limits::raise_descriptors(&mut config);
+    cairn_listener::descriptors::raise_limit();
     // Not every node is in the storage network, and a wrong prefix must stop no engine.
     let portal: Option<IpAddr> = config.portal_address().unwrap_or_else(|error| {
         tracing::warn!(%error, "this engine serves no iSCSI");
@@ -372,14 +368,6 @@ fn require_disk(disks: &DiskSet) -> Result<(), DaemonError> {
     Err(DaemonError::NoDisk(reasons.join("; ")))
 }
 
-/// Bounds what one connection can make the engine hold: the data path lives in the same process.
-fn control_server() -> tonic::transport::Server {
-    tonic::transport::Server::builder()
-        .max_concurrent_streams(STREAMS_MAX)
-        .http2_keepalive_interval(Some(KEEP_ALIVE))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE))
-}
-
 /// Starts the listeners and background tasks. The returned sender closes the control API, which stays open while the
 /// engine drains.
 fn spawn(
@@ -404,17 +392,15 @@ fn spawn(
     let tunnels = nbd::spawn(engine, &mut tasks, tcp, listeners.nbd_socket);
     let forwarded = iscsi::spawn(engine, &mut tasks, listeners.iscsi);
     if let Some(listener) = listeners.metrics {
-        tasks.spawn_boxed(serve_metrics(Arc::clone(engine), listener, fatal.clone()));
+        tasks.spawn_boxed(metrics::serve(Arc::clone(engine), listener));
     }
     let service = ControlServer::new(ControlService::new(Arc::clone(engine), tunnels, forwarded))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let service = Gate::new(service, engine.audit.clone(), REQUEST_BYTES_MAX);
+    let routes = Routes::new(Gate::new(service, engine.audit.clone(), REQUEST_BYTES_MAX));
     if let Some((listener, _)) = listeners.control_socket {
         // This server needs no graceful shutdown, since its clients are local. It ends with the process.
-        let served = control_server()
-            .add_service(service.clone())
-            .serve_with_incoming(UnixListenerStream::new(listener));
+        let served = control::serve_socket(listener, routes.clone());
         let fatal = fatal.clone();
         tasks.spawn_boxed(async move {
             if let Err(error) = served.await {
@@ -422,17 +408,16 @@ fn spawn(
             }
         });
     }
-    let incoming = control::incoming(engine, &mut tasks, listeners.control);
+    let listener: TcpListener = listeners.control;
     let reconciling = spawn_boxed(sync::run(Arc::clone(engine)));
     let watched = Arc::clone(engine);
     tasks.spawn_boxed(async move {
-        let server = control_server().add_service(service);
         let end = async {
             // An error means that the sender was dropped, which also asks for the shutdown.
             let _ = closed.await;
         };
         let problem = tokio::select! {
-            result = server.serve_with_incoming_shutdown(incoming, end) => match result {
+            result = control::serve_tcp(Arc::clone(&watched), listener, routes, end) => match result {
                 Ok(()) => return,
                 Err(error) => format!("the control API ended: {error}"),
             },
@@ -445,12 +430,6 @@ fn spawn(
         let _ = fatal.send(problem).await;
     });
     (close, tasks)
-}
-
-async fn serve_metrics(engine: Arc<Engine>, listener: TcpListener, fatal: mpsc::Sender<String>) {
-    if let Err(error) = metrics::serve(&engine, listener).await {
-        let _ = fatal.send(format!("the metrics listener ended: {error}")).await;
-    }
 }
 
 /// Handles the events that the disks' threads report.

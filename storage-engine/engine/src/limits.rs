@@ -1,42 +1,7 @@
-//! The process's limits on open file descriptors and on locked memory.
+//! The process's limit on locked memory.
 
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
-
-use crate::config::Config;
-
-/// The file descriptors reserved for all but NBD clients: peers' links, the control API, disks, the catalogue.
-const OTHERS: u64 = 1024;
-
-/// Raises the limit of open files to the hard limit, and lowers `nbd.connections_max` if that is not enough. Services
-/// get 1,024 by default, and clients must never use up the descriptors that links to peers need.
-pub(crate) fn raise_descriptors(config: &mut Config) {
-    let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
-        if soft < hard {
-            setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
-        }
-        Ok(hard)
-    });
-    let wanted = config.nbd.connections_max as u64 + OTHERS;
-    match raised {
-        Ok(hard) if hard >= wanted => {}
-        Ok(hard) => {
-            // Under a low limit, half of the descriptors are reserved for peers.
-            let left = hard.saturating_sub(OTHERS.min(hard / 2));
-            config.nbd.connections_max = usize::try_from(left)
-                .unwrap_or(usize::MAX)
-                .clamp(1, config.nbd.connections_max);
-            tracing::warn!(
-                limit = hard,
-                wanted,
-                connections_max = config.nbd.connections_max,
-                "this process may open fewer files than `nbd.connections_max` NBD clients and the links to other engines need, and takes \
-                 fewer clients: raise its hard limit (LimitNOFILE= of the service, or the container runtime's)"
-            );
-        }
-        Err(error) => tracing::warn!(%error, "the limit of open files cannot be raised"),
-    }
-}
 
 /// Keeps keys and plaintext out of swap. It may lower a limit of the whole process for a moment, so it must be called before any disk is
 /// started. Returns a warning if that fails and the machine has swap.

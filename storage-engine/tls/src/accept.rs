@@ -11,7 +11,6 @@ use rustls::server::Acceptor;
 use rustls::{ServerConfig, ServerConnection};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
@@ -81,8 +80,6 @@ pub struct Peer {
 pub struct Accepted {
     stream: Either<TcpStream, Box<TlsStream<TcpStream>>>,
     peer: Peer,
-    /// A slot of the connection limit, released when the connection ends.
-    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// Authenticates a client of the control API. Without `credentials` there is no TLS, and only the clients that `plain`
@@ -206,7 +203,6 @@ impl Accepted {
         Self {
             stream,
             peer: Peer { address, identity },
-            _permit: None,
         }
     }
 
@@ -223,15 +219,6 @@ impl Accepted {
                 let (stream, session) = stream.into_inner();
                 (stream, Some(Box::new(session)))
             }
-        }
-    }
-
-    /// Attaches a permit of the connection limit, which is released when the connection is dropped.
-    #[must_use]
-    pub fn holding(self, permit: OwnedSemaphorePermit) -> Self {
-        Self {
-            _permit: Some(permit),
-            ..self
         }
     }
 }

@@ -8,6 +8,7 @@ mod disks;
 mod enrol;
 mod export;
 mod full;
+mod idle;
 mod local_users;
 mod neighbours;
 mod peers;

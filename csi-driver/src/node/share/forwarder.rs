@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use cairn_listener::Limits;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::client::Plan;
@@ -27,7 +27,9 @@ const RENEWAL: Duration = Duration::from_secs(15);
 /// How long an aborted forwarder waits for new connections. A kernel client that still exists reconnects sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const WATCH_PAUSE: Duration = Duration::from_secs(2);
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Only the kernel's NFS client is in the mount's network namespace.
+const LIMITS: Limits = Limits::handshakes("forwarder", 16, SILENCE_MAX).with_proven(16);
+const BIND_PAUSE: Duration = Duration::from_millis(100);
 /// How long binding is retried: the port is freed only a moment after the previous process has exited.
 const BIND_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -47,7 +49,7 @@ async fn bind(network: &Network) -> io::Result<TcpListener> {
     let listener: std::net::TcpListener = loop {
         match network.run(|| std::net::TcpListener::bind(NFS)).await {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && start.elapsed() < BIND_TIME_MAX => {
-                sleep(ACCEPT_PAUSE).await;
+                sleep(BIND_PAUSE).await;
             }
             bound => break bound?,
         }
@@ -105,23 +107,24 @@ impl Forwarder {
     }
 
     async fn listen(self: Arc<Self>, listener: TcpListener) {
-        let mut connections: JoinSet<()> = JoinSet::new();
-        loop {
-            tokio::select! {
-                accepted = listener.accept() => match accepted {
-                    Ok((kernel, _)) => {
-                        connections.spawn(Arc::clone(&self).carry(kernel));
-                    }
-                    Err(_) => sleep(ACCEPT_PAUSE).await,
-                },
-                Some(_) = connections.join_next() => self.probe(),
-                () = async { self.aborted().await; sleep(SILENCE_MAX).await }, if connections.is_empty() => {
-                    // The list of mounts holds another reference until the volume is unstaged.
-                    if Arc::strong_count(&self) == 1 {
-                        return;
-                    }
-                }
+        let ended: Arc<Notify> = Arc::default();
+        let serving = cairn_listener::serve(listener, LIMITS, |(kernel, _), slot| {
+            let (own, ended): (Arc<Self>, Arc<Notify>) = (Arc::clone(&self), Arc::clone(&ended));
+            async move {
+                let _busy = slot.busy();
+                Arc::clone(&own).carry(kernel).await;
+                own.probe();
+                ended.notify_one();
             }
+        });
+        let unused = async {
+            self.aborted().await;
+            // Each connection holds another reference, and so does the list of mounts until the volume is unstaged.
+            while timeout(SILENCE_MAX, ended.notified()).await.is_ok() || Arc::strong_count(&self) > 1 {}
+        };
+        tokio::select! {
+            () = serving => {}
+            () = unused => {}
         }
     }
 

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::AdmitMountRequest;
+use cairn_listener::{Limits, Slot};
 use cairn_tls::BulkLink;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 
 use super::forwarder::Forwarder;
 use super::peers::{Answer, Request, send};
@@ -15,29 +16,24 @@ use super::server::{Service, State};
 use super::{Shares, ganesha, tunnel};
 use crate::names;
 
-/// The most connections that may be in their TLS handshake at once.
-const HANDSHAKES_MAX: usize = 256;
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Each node has a connection for each filesystem that it mounts from this one.
+const LIMITS: Limits = Limits::handshakes("shares", 256, Duration::from_secs(30)).with_proven(16_384);
 
 pub(super) async fn listen(shares: Arc<Shares>, listener: TcpListener) {
-    let handshakes: Arc<Semaphore> = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-    while let Ok(permit) = Arc::clone(&handshakes).acquire_owned().await {
-        let Ok((socket, from)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
+    cairn_listener::serve(listener, LIMITS, move |(socket, from), slot| {
         let shares: Arc<Shares> = Arc::clone(&shares);
-        tokio::spawn(async move {
-            if let Err(error) = Box::pin(answer(&shares, socket, permit)).await {
+        async move {
+            if let Err(error) = Box::pin(answer(&shares, socket, &slot)).await {
                 tracing::debug!(%from, %error, "a connection has ended");
             }
-        });
-    }
+        }
+    })
+    .await;
 }
 
-async fn answer(shares: &Shares, socket: TcpStream, permit: OwnedSemaphorePermit) -> io::Result<()> {
+async fn answer(shares: &Shares, socket: TcpStream, slot: &Slot) -> io::Result<()> {
     let (node, request, mut stream): (String, Request, BulkLink) = shares.peers.admit(socket).await?;
-    drop(permit);
+    let _busy = slot.busy();
     let answer: Answer = match request {
         Request::IsMounted { volume } => {
             let forwarder: Option<Arc<Forwarder>> = shares.clients.find(&volume).filter(|own| !own.is_aborted());

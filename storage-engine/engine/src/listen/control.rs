@@ -1,77 +1,81 @@
-//! Accepts connections to the control API, and authenticates each before its first call.
+//! Serves the control API on TCP, where each connection is authenticated before its first call, and on a Unix socket.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_tls::{Accepted, Credentials, Issuer, PlainFrom, accept};
-use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, mpsc};
-use tokio::task::JoinSet;
-use tokio_stream::wrappers::ReceiverStream;
+use cairn_listener::{Limits, RateLimit, grpc};
+use cairn_tls::{Accepted, PlainFrom, accept};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tonic::service::Routes;
+use tonic::transport::{Error, Server};
 
-use super::RateLimit;
-use super::handshakes::Handshakes;
 use crate::access::plain_from;
 use crate::config::Listener;
 use crate::state::Engine;
-use crate::tasks::SpawnBoxed as _;
 
 /// How long a client may take for its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The limit of concurrent handshakes.
-const HANDSHAKES_MAX: usize = 256;
-/// The limit of open connections: enough for all engines of a large cluster, and as many other clients.
-const CONNECTIONS_MAX: usize = 4096;
-/// Authenticated connections that may wait for the gRPC server to take them.
-const WAITING_MAX: usize = 16;
+/// How long a client may take until its first call. One that was disconnected connects again for that call.
+const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Enough for all engines of a large cluster, and as many other clients. They keep their connections between calls.
+const TCP: Limits = Limits::handshakes("control", 256, FIRST_CALL_TIMEOUT).with_proven(4096);
+/// Each attached volume of this node may have a keeper that is connected.
+const SOCKET: Limits = Limits::handshakes("control socket", 256, FIRST_CALL_TIMEOUT).with_proven(1024);
+/// Concurrent requests per connection. Another engine makes a few for each volume that is being changed.
+const STREAMS_MAX: u32 = 1024;
+/// The interval and the timeout of HTTP/2 keep-alive pings.
+const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
-/// Accepts connections for as long as `tasks` lives, and returns the stream of those that are authenticated.
-pub fn incoming(
-    engine: &Engine,
-    tasks: &mut JoinSet<()>,
-    listener: TcpListener,
-) -> ReceiverStream<io::Result<Accepted>> {
-    let (sender, receiver) = mpsc::channel(WAITING_MAX);
-    let (credentials, plain) = (engine.credentials.clone(), engine.config.plain(Listener::Control));
-    tasks.spawn_boxed(serve(listener, credentials, engine.issuer.clone(), plain, sender));
-    ReceiverStream::new(receiver)
+/// Bounds what one connection can make the engine hold: the data path lives in the same process.
+fn server() -> Server {
+    Server::builder()
+        .max_concurrent_streams(STREAMS_MAX)
+        .http2_keepalive_interval(Some(KEEP_ALIVE))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE))
 }
 
-async fn serve(
+/// Serves on TCP until `end`.
+pub(crate) async fn serve_tcp(
+    engine: Arc<Engine>,
     listener: TcpListener,
-    credentials: Option<Arc<Credentials>>,
-    issuer: Option<Arc<Issuer>>,
-    plain: PlainFrom,
-    sender: mpsc::Sender<io::Result<Accepted>>,
-) {
-    let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let limit = Arc::new(RateLimit::new());
-    let mut handshakes = Handshakes::new(HANDSHAKES_MAX);
-    loop {
-        let (stream, remote) = super::next_connection(&listener, "control").await;
-        let (credentials, issuer, sender) = (credentials.clone(), issuer.clone(), sender.clone());
-        let (connections, limit) = (Arc::clone(&connections), Arc::clone(&limit));
-        handshakes.begin(async move {
-            let plain: PlainFrom = plain_from(plain, &stream);
-            let greeting = accept(stream, credentials.as_deref(), plain, issuer.as_deref());
-            let greeting = tokio::time::timeout(HANDSHAKE_TIMEOUT, greeting);
-            let accepted = greeting.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-            let problem = match (accepted, connections.try_acquire_owned()) {
-                (Ok(None), _) => return,
-                (Ok(Some(accepted)), Ok(permit)) => {
-                    // Without a receiver the engine is about to end.
-                    let _ = sender.send(Ok(accepted.holding(permit))).await;
-                    return;
-                }
-                (Ok(Some(_)), Err(_)) => format!("{CONNECTIONS_MAX} connections are open already"),
-                // A health check that only connects and closes is not worth a warning.
-                (Err(error), _) if error.kind() == io::ErrorKind::UnexpectedEof => return,
-                (Err(error), _) => error.to_string(),
-            };
-            if let Some(suppressed) = limit.allow() {
-                tracing::warn!(%remote, suppressed, problem, "refused a connection to the control API");
-            }
-        });
+    routes: Routes,
+    end: impl Future<Output = ()>,
+) -> Result<(), Error> {
+    let limit: Arc<RateLimit> = Arc::default();
+    let greet = move |(stream, remote): (TcpStream, SocketAddr)| {
+        authenticate(Arc::clone(&engine), Arc::clone(&limit), stream, remote)
+    };
+    grpc::serve(server(), routes, listener, TCP, greet, end).await
+}
+
+/// Serves on a Unix socket until it is dropped. The file's permissions guard it.
+pub(crate) async fn serve_socket(listener: UnixListener, routes: Routes) -> Result<(), Error> {
+    let greet = |stream: UnixStream| std::future::ready(Some(stream));
+    grpc::serve(server(), routes, listener, SOCKET, greet, std::future::pending()).await
+}
+
+async fn authenticate(
+    engine: Arc<Engine>,
+    limit: Arc<RateLimit>,
+    stream: TcpStream,
+    remote: SocketAddr,
+) -> Option<Accepted> {
+    let plain: PlainFrom = plain_from(engine.config.plain(Listener::Control), &stream);
+    let greeting = accept(stream, engine.credentials.as_deref(), plain, engine.issuer.as_deref());
+    let greeted = tokio::time::timeout(HANDSHAKE_TIMEOUT, greeting).await;
+    let error: io::Error = match greeted {
+        Ok(Ok(accepted)) => return accepted,
+        Ok(Err(error)) => error,
+        Err(_) => io::ErrorKind::TimedOut.into(),
+    };
+    // A health check that only connects and closes is not worth a warning.
+    if error.kind() != io::ErrorKind::UnexpectedEof
+        && let Some(suppressed) = limit.allow()
+    {
+        let problem: String = error.to_string();
+        tracing::warn!(%remote, suppressed, problem, "refused a connection to the control API");
     }
+    None
 }

@@ -8,12 +8,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_format::peer::{HELLO_BYTES, Hello, HelloCode, HelloReply, WIRE_VERSION};
+use cairn_listener::{Limits, RateLimit};
 use cairn_tls::{Accepted, Identity, Role, accept_link};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::RateLimit;
-use super::handshakes::Handshakes;
 use crate::access::plain_from;
 use crate::config::Listener;
 use crate::disks::DiskThread;
@@ -23,8 +22,8 @@ use crate::state::Engine;
 
 /// How long a peer may take for each step of its handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// The limit of concurrent handshakes: enough for all peers of a large cluster after a restart.
-const HANDSHAKES_MAX: usize = 1024;
+/// Enough handshakes for all peers of a large cluster after a restart, and enough time for all steps of one.
+const LIMITS: Limits = Limits::handshakes("data", 1024, HELLO_TIMEOUT.saturating_mul(4));
 
 /// What was wrong with a connection.
 #[derive(Debug, thiserror::Error)]
@@ -49,28 +48,19 @@ enum Refused {
 
 /// Accepts until it is dropped. While the engine drains, replies to its clients may still need a new link.
 pub async fn serve(engine: Arc<Engine>, listener: TcpListener) {
-    let mut handshakes = Handshakes::new(HANDSHAKES_MAX);
-    let limit = Arc::new(RateLimit::new());
-    loop {
-        let (stream, remote) = super::next_connection(&listener, "data").await;
-        let (greeted, reported) = (Arc::clone(&engine), Arc::clone(&limit));
-        let is_crowded = handshakes.begin(async move {
-            if let Err(refused) = greet(&greeted, stream).await {
-                report(&greeted, &reported, remote, &refused);
+    let limit: Arc<RateLimit> = Arc::default();
+    cairn_listener::serve(listener, LIMITS, move |(stream, remote), _| {
+        let (engine, limit): (Arc<Engine>, Arc<RateLimit>) = (Arc::clone(&engine), Arc::clone(&limit));
+        async move {
+            if let Err(refused) = greet(&engine, stream).await {
+                report(&engine, &limit, remote, &refused);
             }
-        });
-        if is_crowded {
-            report(
-                &engine,
-                &limit,
-                remote,
-                &"too many connections have sent no greeting: closed the oldest to accept this one",
-            );
         }
-    }
+    })
+    .await;
 }
 
-fn report(engine: &Engine, limit: &RateLimit, remote: SocketAddr, what: &dyn std::fmt::Display) {
+fn report(engine: &Engine, limit: &RateLimit, remote: SocketAddr, what: &Refused) {
     engine.metrics.links_refused.fetch_add(1, Ordering::Relaxed);
     if let Some(suppressed) = limit.allow() {
         tracing::warn!(%remote, suppressed, problem = %what, "refused a peer's connection");

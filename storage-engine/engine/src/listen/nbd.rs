@@ -4,6 +4,7 @@
 //! A TCP client needs a certificate, unless it is root or the engine's user on this machine, or the network is declared trusted.
 //! Whoever shows a certificate is judged by it, even if none was needed.
 
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use cairn_api::block::{FrontendSession as _, Want};
 use cairn_core::event::Machine;
+use cairn_listener::{Busy, Limits, RateLimit, Slot};
 use cairn_nbd::{ListedExport, LookupRefusal, Question, Session, TlsPolicy};
 use cairn_tls::Identity;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -21,19 +23,21 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::exports::{Lookups, Refusal, ServeError, Source};
-use super::{RateLimit, resume};
+use super::resume;
+use super::sessions::{Opening, Sessions};
 use crate::access::is_own_user;
 use crate::config::Listener;
 use crate::control::Tunnelled;
-use crate::metrics::Metrics;
 use crate::sockets;
 use crate::state::Engine;
 use crate::state::nbd_tls::{ClientNames, ClientRefusal, NbdTls};
-use crate::tasks::{SpawnBoxed as _, spawn_boxed};
+use crate::tasks::SpawnBoxed as _;
 
 /// The time limit of a negotiation, not counting the engine's own lookups. A client that only lists exports disconnects
 /// sooner.
 const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Connections of one listener that have not asked for an export: as many as reconnect at once after a restart.
+const UNPROVEN_MAX: usize = 1024;
 /// Bytes received at once during negotiation.
 const RECEIVE_BYTES: usize = 64 << 10;
 
@@ -95,130 +99,176 @@ pub fn spawn(
     tcp: Option<(TcpListener, NbdTls)>,
     unix: Option<(UnixListener, PathBuf)>,
 ) -> mpsc::Sender<Tunnelled> {
+    let shared = Arc::new(Shared {
+        engine: Arc::clone(engine),
+        sessions: Sessions::new(engine.config.nbd.connections_max),
+        warnings: RateLimit::default(),
+    });
     if let Some((listener, tls)) = tcp {
-        tasks.spawn_boxed(serve_tcp(Arc::clone(engine), listener, tls));
+        tasks.spawn_boxed(serve_tcp(Arc::clone(&shared), listener, tls));
     }
     if let Some((listener, path)) = unix {
-        tasks.spawn_boxed(serve_unix(Arc::clone(engine), listener));
+        let (shared, limits): (Arc<Shared>, Limits) = (Arc::clone(&shared), shared.limits("nbd socket"));
+        tasks.spawn_boxed(cairn_listener::serve(listener, limits, move |stream, slot| {
+            start_admitted(Arc::clone(&shared), slot, stream, Source::Socket)
+        }));
         tasks.spawn_boxed(resume::serve(Arc::clone(engine), path));
     }
-    let (sender, mut tunnels) = mpsc::channel::<Tunnelled>(1);
-    let (engine, limit) = (Arc::clone(engine), Arc::new(RateLimit::new()));
-    tasks.spawn_boxed(async move {
-        while let Some(Tunnelled { socket, machine }) = tunnels.recv().await {
-            start_admitted(&engine, &limit, socket, Source::Tunnel(machine));
-        }
-    });
+    let (sender, tunnels) = mpsc::channel::<Tunnelled>(1);
+    let limits: Limits = shared.limits("nbd tunnel");
+    let start_tunnel = move |Tunnelled { socket, machine }: Tunnelled, slot: Slot| {
+        start_admitted(Arc::clone(&shared), slot, socket, Source::Tunnel(machine))
+    };
+    tasks.spawn_boxed(cairn_listener::serve(Tunnels(tunnels), limits, start_tunnel));
     sender
 }
 
-/// Accepts on TCP until the engine drains.
-async fn serve_tcp(engine: Arc<Engine>, listener: TcpListener, tls: NbdTls) {
-    let tls: &NbdTls = engine.nbd_tls.get_or_init(|| tls);
-    let is_trusted: bool = engine.config.unprotected.contains(&Listener::Nbd);
-    let limit = Arc::new(RateLimit::new());
-    while !engine.signals.is_draining() {
-        match listener.accept().await {
-            Ok((stream, remote)) => {
-                // Disables Nagle's algorithm for small requests. The connection works even if that fails.
-                let _ = stream.set_nodelay(true);
-                let entry = Entry {
-                    tls: tls.policy(),
-                    needs_certificate: !is_trusted && !is_own_user(&stream),
-                    names: tls.client_names(engine.credentials.as_deref()),
-                };
-                let machine: Machine = Machine::of(remote.ip(), stream.local_addr().ok().map(|own| own.ip()));
-                start(
-                    &engine,
-                    &limit,
-                    stream,
-                    Source::Network(remote, machine),
-                    entry,
-                    super::hand_over_tcp,
-                );
-            }
-            Err(error) => super::pause_after(&error, "nbd").await,
+/// What the connections of all NBD listeners share.
+struct Shared {
+    engine: Arc<Engine>,
+    sessions: Sessions,
+    warnings: RateLimit,
+}
+
+impl Shared {
+    /// The negotiation's own deadline comes first, and is logged.
+    fn limits(&self, name: &'static str) -> Limits {
+        Limits::handshakes(name, UNPROVEN_MAX, NEGOTIATION_TIMEOUT * 2)
+            .with_proven(self.engine.config.nbd.connections_max.max(UNPROVEN_MAX))
+    }
+}
+
+/// The connections that arrive through the control API.
+struct Tunnels(mpsc::Receiver<Tunnelled>);
+
+impl cairn_listener::Listener for Tunnels {
+    type Accepted = Tunnelled;
+
+    async fn next_connection(&mut self) -> std::io::Result<(Tunnelled, Option<IpAddr>)> {
+        match self.0.recv().await {
+            Some(tunnel) => Ok((tunnel, None)),
+            None => std::future::pending().await,
         }
     }
 }
 
-/// Accepts on a unix socket until the engine drains. No TLS there: the file's permissions guard it.
-async fn serve_unix(engine: Arc<Engine>, listener: UnixListener) {
-    let limit = Arc::new(RateLimit::new());
-    while !engine.signals.is_draining() {
-        match listener.accept().await {
-            Ok((stream, _)) => start_admitted(&engine, &limit, stream, Source::Socket),
-            Err(error) => super::pause_after(&error, "nbd socket").await,
-        }
-    }
+async fn serve_tcp(shared: Arc<Shared>, listener: TcpListener, tls: NbdTls) {
+    let engine: &Engine = &shared.engine;
+    let tls: &NbdTls = engine.nbd_tls.get_or_init(|| tls);
+    let is_trusted: bool = engine.config.unprotected.contains(&Listener::Nbd);
+    cairn_listener::serve(listener, shared.limits("nbd"), |(stream, remote), slot| {
+        // Disables Nagle's algorithm for small requests. The connection works even if that fails.
+        let _ = stream.set_nodelay(true);
+        let entry = Entry {
+            tls: tls.policy(),
+            needs_certificate: !is_trusted && !is_own_user(&stream),
+            names: tls.client_names(engine.credentials.as_deref()),
+        };
+        let machine: Machine = Machine::of(remote.ip(), stream.local_addr().ok().map(|own| own.ip()));
+        let source = Source::Network(remote, machine);
+        start(Arc::clone(&shared), slot, stream, source, entry, super::hand_over_tcp)
+    })
+    .await;
 }
 
 /// Counts a connection from its acceptance until it is handed over or ends.
-struct Negotiating(Arc<Engine>);
+struct Negotiating {
+    shared: Arc<Shared>,
+    slot: Slot,
+    /// Set while the client is opening an export.
+    opening: Option<Opening>,
+}
 
 impl Negotiating {
-    fn begin(engine: &Arc<Engine>) -> Option<Self> {
-        let negotiating = engine.metrics.nbd_negotiating.fetch_add(1, Ordering::Relaxed) + 1;
-        let this = Self(Arc::clone(engine));
-        let served: u64 = engine
-            .disks
-            .serving()
-            .iter()
-            .map(|(_, thread)| thread.stats().streams)
-            .sum();
-        (negotiating + served <= engine.config.nbd.connections_max as u64).then_some(this)
+    fn begin(shared: Arc<Shared>, slot: Slot) -> Self {
+        shared.engine.metrics.nbd_negotiating.fetch_add(1, Ordering::Relaxed);
+        Self {
+            shared,
+            slot,
+            opening: None,
+        }
+    }
+
+    /// Answers the pending question of an admitted client, if there is one.
+    async fn answer<S: AsyncRead + Unpin>(
+        &mut self,
+        stream: &mut S,
+        ahead: &mut Vec<u8>,
+        session: &mut Session,
+        lookups: &mut Lookups<'_>,
+    ) -> std::io::Result<()> {
+        let Some(question) = session.question().cloned() else {
+            return Ok(());
+        };
+        let _busy: Busy = self.slot.busy();
+        match question {
+            Question::List => {
+                let exports = while_connected(stream, ahead, lookups.list()).await?;
+                let listed = exports
+                    .into_iter()
+                    .map(|(name, description)| ListedExport { name, description });
+                session.answer_list(&Vec::from_iter(listed));
+            }
+            Question::Lookup(name) => {
+                lookups.is_entering = session.is_entering();
+                if lookups.is_entering && self.opening.is_none() {
+                    self.opening = Some(self.shared.sessions.begin(&self.shared.engine)?);
+                }
+                let found = while_connected(stream, ahead, lookups.lookup(&name)).await?;
+                if found.is_err() {
+                    self.opening = None;
+                }
+                session.answer_lookup(found.map_err(in_nbd_terms));
+            }
+        }
+        Ok(())
     }
 }
 
 impl Drop for Negotiating {
     fn drop(&mut self) {
-        self.0.metrics.nbd_negotiating.fetch_sub(1, Ordering::Relaxed);
+        self.shared
+            .engine
+            .metrics
+            .nbd_negotiating
+            .fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Starts a connection that the socket's file mode or the control API has already authorised.
-fn start_admitted(engine: &Arc<Engine>, limit: &Arc<RateLimit>, stream: UnixStream, source: Source) {
+/// Serves a connection that the socket's file mode or the control API has already authorised.
+async fn start_admitted(shared: Arc<Shared>, slot: Slot, stream: UnixStream, source: Source) {
     let entry = Entry {
         tls: TlsPolicy::Off,
         needs_certificate: false,
         names: ClientNames::default(),
     };
-    start(engine, limit, stream, source, entry, super::hand_over_unix);
+    start(shared, slot, stream, source, entry, super::hand_over_unix).await;
 }
 
-fn start<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-    engine: &Arc<Engine>,
-    limit: &Arc<RateLimit>,
+async fn start<S: AsyncRead + AsyncWrite + Unpin>(
+    shared: Arc<Shared>,
+    slot: Slot,
     stream: S,
     remote: Source,
     entry: Entry,
     hand_over: fn(S) -> std::io::Result<OwnedFd>,
 ) {
-    let Some(counted) = Negotiating::begin(engine) else {
-        report(
-            &engine.metrics,
-            limit,
-            remote,
-            &format!("{} connections are open already", engine.config.nbd.connections_max),
-        );
-        return;
-    };
-    let (engine, limit) = (Arc::clone(engine), Arc::clone(limit));
-    spawn_boxed(async move {
-        if let Err(problem) = serve_one(&engine, stream, remote, entry, hand_over).await {
-            report(&engine.metrics, &limit, remote, &problem.to_string());
-        }
-        drop(counted);
-    });
-}
-
-fn report(metrics: &Metrics, limit: &RateLimit, remote: Source, problem: &str) {
-    metrics.nbd_refused.fetch_add(1, Ordering::Relaxed);
-    if let Some(suppressed) = limit.allow() {
+    let mut counted = Negotiating::begin(Arc::clone(&shared), slot);
+    let served = Box::pin(serve_one(
+        &shared.engine,
+        &mut counted,
+        stream,
+        remote,
+        entry,
+        hand_over,
+    ));
+    let Err(problem) = served.await else { return };
+    shared.engine.metrics.nbd_refused.fetch_add(1, Ordering::Relaxed);
+    if let Some(suppressed) = shared.warnings.allow() {
         tracing::warn!(
             remote = remote.to_string(),
             suppressed,
-            problem,
+            problem = problem.to_string(),
             "an NBD connection ended before its transmission"
         );
     }
@@ -226,6 +276,7 @@ fn report(metrics: &Metrics, limit: &RateLimit, remote: Source, problem: &str) {
 
 async fn serve_one<S: AsyncRead + AsyncWrite + Unpin>(
     engine: &Arc<Engine>,
+    counted: &mut Negotiating,
     mut stream: S,
     remote: Source,
     entry: Entry,
@@ -233,7 +284,7 @@ async fn serve_one<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> Result<(), ConnectionError> {
     let mut session = Session::new(entry.tls.clone());
     let mut lookups = Lookups::new(engine, remote);
-    let negotiation = negotiate(&mut stream, &mut session, &mut lookups, &entry).await;
+    let negotiation = negotiate(&mut stream, &mut session, &mut lookups, &entry, counted).await;
     // Most clients do not show the reason for a refusal, so the log has it.
     if session.client_certificate().is_some() {
         entry.identify(&session)?;
@@ -255,6 +306,7 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
     session: &mut Session,
     lookups: &mut Lookups<'_>,
     entry: &Entry,
+    counted: &mut Negotiating,
 ) -> std::io::Result<()> {
     let mut deadline = Instant::now() + NEGOTIATION_TIMEOUT;
     // What the client sent while it waited for an answer.
@@ -266,21 +318,7 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
             Ok(identity) => lookups.identity = identity,
             Err(refusal) => refuse(session, &refusal.to_string()),
         }
-        match session.question().cloned() {
-            Some(Question::List) => {
-                let exports = while_connected(stream, &mut ahead, lookups.list()).await?;
-                let listed = exports
-                    .into_iter()
-                    .map(|(name, description)| ListedExport { name, description });
-                session.answer_list(&Vec::from_iter(listed));
-            }
-            Some(Question::Lookup(name)) => {
-                lookups.is_entering = session.is_entering();
-                let found = while_connected(stream, &mut ahead, lookups.lookup(&name)).await?;
-                session.answer_lookup(found.map_err(in_nbd_terms));
-            }
-            None => {}
-        }
+        counted.answer(stream, &mut ahead, session, lookups).await?;
         deadline += asked.elapsed();
         session.take_output(&mut output);
         let sent = async {

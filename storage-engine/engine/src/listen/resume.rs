@@ -23,7 +23,7 @@ enum ResumeError {
 
 /// Accepts connections from the relay until it is dropped. If its socket cannot be bound, the engine runs without it.
 pub(super) async fn serve(engine: Arc<Engine>, nbd_socket: PathBuf) {
-    let inbox: Inbox = match Inbox::open(transfer::of_engine(&nbd_socket)) {
+    let mut inbox: Inbox = match Inbox::open(transfer::of_engine(&nbd_socket)) {
         Ok(inbox) => inbox,
         Err(problem) => return tracing::warn!(problem = problem.to_string(), "a relay cannot give connections back"),
     };

@@ -56,7 +56,8 @@ pub async fn run(config: &Config, stop: impl Future<Output = &'static str>) -> R
         credentials.map(Arc::new),
         config.unprotected.contains(&Listener::Control),
     );
-    let inbox = Inbox::open(transfer::of_relay(&nbd_socket))?;
+    cairn_listener::descriptors::raise_limit();
+    let mut inbox = Inbox::open(transfer::of_relay(&nbd_socket))?;
     let relay = Arc::new(Relay { nbd_socket, connector });
     tracing::info!("the relay runs");
     let mut tasks: JoinSet<()> = JoinSet::new();

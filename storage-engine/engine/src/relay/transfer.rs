@@ -13,20 +13,25 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_api::block::REQUEST_BYTES_MAX;
+use cairn_listener::Limits;
 use cairn_nbd::wire::{Agreement, Dialect};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
     recvmsg, sendmsg,
 };
 use serde::{Deserialize, Serialize};
-use tokio::net::UnixListener;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 
 use crate::sockets;
+use crate::tasks::spawn_boxed;
 
 const VERSION_SIMPLE: u8 = 1;
 const VERSION: u8 = 2;
 /// How long either side waits for the other.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// Each transfer in progress may take a thread.
+const LIMITS: Limits = Limits::handshakes("transfers", 64, Duration::from_secs(10));
 /// The size limit of each part of a transfer: enough for one request and the bytes received after it.
 const PART_BYTES_MAX: u32 = 2 * REQUEST_BYTES_MAX;
 
@@ -144,7 +149,8 @@ fn part(mut stream: &UnixStream) -> io::Result<Vec<u8>> {
 
 /// A Unix socket that receives client connections from the other process. Its file is removed on drop.
 pub(crate) struct Inbox {
-    listener: UnixListener,
+    received: mpsc::UnboundedReceiver<Connection>,
+    accepting: JoinHandle<()>,
     path: PathBuf,
 }
 
@@ -157,30 +163,43 @@ pub(crate) struct InboxError {
 
 impl Inbox {
     pub(crate) fn open(path: PathBuf) -> Result<Self, InboxError> {
-        match sockets::bind(&path) {
-            Ok(listener) => Ok(Self { listener, path }),
-            Err(reason) => Err(InboxError { path, reason }),
-        }
+        let listener = match sockets::bind(&path) {
+            Ok(listener) => listener,
+            Err(reason) => return Err(InboxError { path, reason }),
+        };
+        // Its owner empties the channel without waiting for anything else.
+        let (sender, received) = mpsc::unbounded_channel();
+        let accepting = cairn_listener::serve(listener, LIMITS, move |stream, _| take(stream, sender.clone()));
+        Ok(Self {
+            received,
+            accepting: spawn_boxed(accepting),
+            path,
+        })
     }
 
     /// Waits for the next connection that is transferred completely.
-    pub(crate) async fn next(&self) -> Connection {
-        loop {
-            let received = async {
-                let stream: UnixStream = self.listener.accept().await?.0.into_std()?;
-                tokio::task::spawn_blocking(move || Connection::receive(&stream)).await?
-            };
-            match received.await {
-                Ok(connection) => return connection,
-                Err(error) => tracing::warn!(%error, "a connection was not taken over"),
-            }
-            tokio::time::sleep(TIMEOUT / 10).await;
+    pub(crate) async fn next(&mut self) -> Connection {
+        match self.received.recv().await {
+            Some(connection) => connection,
+            None => std::future::pending().await,
         }
     }
 }
 
+/// Receives one transfer. Once it has begun, it is completed even if this future is dropped.
+async fn take(stream: tokio::net::UnixStream, inbox: mpsc::UnboundedSender<Connection>) {
+    // An error shows again in the first read.
+    let _ = stream.readable().await;
+    let receive = move || match stream.into_std().and_then(|stream| Connection::receive(&stream)) {
+        Ok(connection) => drop(inbox.send(connection)),
+        Err(error) => tracing::warn!(%error, "a connection was not taken over"),
+    };
+    drop(tokio::task::spawn_blocking(receive).await);
+}
+
 impl Drop for Inbox {
     fn drop(&mut self) {
+        self.accepting.abort();
         // If the removal fails, the next listener replaces the stale file.
         let _ = std::fs::remove_file(&self.path);
     }

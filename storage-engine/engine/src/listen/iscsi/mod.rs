@@ -7,24 +7,21 @@ mod forward;
 mod login;
 mod serve;
 
-use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use cairn_iscsi::Refusal;
+use cairn_iscsi::limits::LOGIN_TIME_MAX;
+use cairn_listener::{Limits, RateLimit};
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::RateLimit;
 use crate::control::Forwarded;
 use crate::state::Engine;
-use crate::tasks::{SpawnBoxed as _, spawn_boxed};
+use crate::tasks::SpawnBoxed as _;
 
-/// Logins and discovery sessions at a time. Further connections wait in the listener's backlog.
-const LOGINS_MAX: usize = 512;
-/// The share of logins for one address. Its further connections are closed, and initiators retry.
-const LOGINS_PER_ADDRESS_MAX: usize = 64;
+/// Logins and discovery sessions at a time, and enough time for all steps of one.
+const LIMITS: Limits = Limits::handshakes("iscsi", 512, LOGIN_TIME_MAX.saturating_mul(4));
 
 /// A failed login: the status for the initiator, and the reason for the log.
 struct Failure(Refusal, String);
@@ -60,26 +57,16 @@ pub fn spawn(engine: &Arc<Engine>, tasks: &mut JoinSet<()>, listener: Option<Tcp
 }
 
 async fn accept(engine: Arc<Engine>, listener: TcpListener) {
-    let (logins, limit): (Arc<Semaphore>, Arc<RateLimit>) =
-        (Arc::new(Semaphore::new(LOGINS_MAX)), Arc::new(RateLimit::new()));
-    let mut by_address: HashMap<IpAddr, Arc<Semaphore>> = HashMap::new();
-    while let Ok(permit) = Arc::clone(&logins).acquire_owned().await {
-        let (stream, remote) = super::next_connection(&listener, "iscsi").await;
-        by_address.retain(|_, own| own.available_permits() < LOGINS_PER_ADDRESS_MAX);
-        let own: &Arc<Semaphore> = by_address
-            .entry(remote.ip())
-            .or_insert_with(|| Arc::new(Semaphore::new(LOGINS_PER_ADDRESS_MAX)));
-        let Ok(own) = Arc::clone(own).try_acquire_owned() else {
-            continue;
-        };
+    let limit: Arc<RateLimit> = Arc::default();
+    cairn_listener::serve(listener, LIMITS, move |(stream, remote), _| {
         let (engine, limit): (Arc<Engine>, Arc<RateLimit>) = (Arc::clone(&engine), Arc::clone(&limit));
-        spawn_boxed(async move {
+        async move {
             if let Err(Failure(refusal, reason)) = Box::pin(login::run(&engine, stream)).await
                 && let Some(suppressed) = limit.allow()
             {
                 tracing::warn!(%remote, ?refusal, reason, suppressed, "an iSCSI login failed");
             }
-            drop((permit, own));
-        });
-    }
+        }
+    })
+    .await;
 }

@@ -12,20 +12,22 @@ mod values;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::Router;
-use axum::extract::{ConnectInfo, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_catalogue::redundancy::{self, Presence};
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{GroupStatus, Role};
+use cairn_listener::http;
+use cairn_tls::scrape;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
 use self::collect::EngineCollector;
-use self::scraper::{Scraper, Scrapers};
+use self::scraper::Scraper;
 use crate::clock::now_unix_s;
 use crate::metrics::VolumeSpace;
 use crate::peers::survey::local_groups;
@@ -39,14 +41,19 @@ struct Shared {
     registry: Arc<Registry>,
 }
 
-/// Serves HTTP until the listener fails.
-pub(crate) async fn serve(engine: &Arc<Engine>, listener: tokio::net::TcpListener) -> std::io::Result<()> {
-    let scrapers = Scrapers::new(listener, &engine.config, engine.credentials.clone());
-    axum::serve(
-        scrapers,
-        router(engine).into_make_service_with_connect_info::<Scraper>(),
-    )
-    .await
+/// Serves HTTP until it is dropped.
+pub(crate) async fn serve(engine: Arc<Engine>, listener: tokio::net::TcpListener) {
+    let router: Router = router(&engine);
+    cairn_listener::serve(listener, http::limits("metrics"), move |(stream, _), slot| {
+        let scraper = Scraper::of(&stream, &engine.config);
+        let (greeting, router) = (scrape::greet(stream, engine.credentials.clone()), router.clone());
+        async move {
+            if let Ok(connection) = greeting.await {
+                http::answer(connection, slot, router.layer(Extension(scraper))).await;
+            }
+        }
+    })
+    .await;
 }
 
 fn router(engine: &Arc<Engine>) -> Router {
@@ -63,11 +70,7 @@ fn router(engine: &Arc<Engine>) -> Router {
         .with_state(shared)
 }
 
-async fn metrics(
-    State(shared): State<Shared>,
-    ConnectInfo(scraper): ConnectInfo<Scraper>,
-    headers: HeaderMap,
-) -> Response {
+async fn metrics(State(shared): State<Shared>, Extension(scraper): Extension<Scraper>, headers: HeaderMap) -> Response {
     ask_volumes(&shared.engine).await;
     let mut text = String::new();
     match encode(&mut text, &shared.registry) {
