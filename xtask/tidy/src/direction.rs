@@ -6,7 +6,13 @@ use super::source::{Manifest, Tree};
 /// The crates from the bottom up. A crate may depend on crates of lower rows only.
 const LAYERS: [&[&str]; 13] = [
     &["cairn-api", "cairn-history", "cairn-skip"],
-    &["cairn-format", "cairn-crypto", "cairn-telemetry", "cairn-tls"],
+    &[
+        "cairn-format",
+        "cairn-crypto",
+        "cairn-listener",
+        "cairn-telemetry",
+        "cairn-tls",
+    ],
     &["cairn-core", "cairn-backup-core"],
     &["cairn-catalogue", "cairn-export"],
     &[
