@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use cairn_api::control::control_client::ControlClient;
 use cairn_api::grpc::Interceptor;
-use cairn_tls::{Connector, Credentials, Rejection};
+use cairn_tls::{Connector, Credentials, Dialler, Rejection};
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
 use tonic::{Code, Response, Status};
@@ -38,6 +38,9 @@ const PING_TIME_MIN: Duration = Duration::from_millis(250);
 /// The pause before temporarily unavailable engines are asked again. An election in the meta group takes about a
 /// second.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
+
+/// How many of one name's addresses are asked in a round: one more than a minority of the largest meta group.
+const ADDRESSES_TRIED_MAX: usize = 3;
 
 /// How long a call waits for a meta group without a quorum, since a member may be restarting.
 const QUORUM_GRACE: Duration = Duration::from_secs(3);
@@ -76,6 +79,22 @@ enum Attempt {
 }
 
 impl Attempt {
+    /// Whether to ask another address of the same name, after `tried` of them.
+    fn calls_for_another(&self, dialler: &Dialler, tried: usize) -> bool {
+        let is_final: bool = matches!(self, Self::Refused(_) | Self::OutOfTime(_));
+        !is_final && tried < ADDRESSES_TRIED_MAX && tried <= dialler.alternatives()
+    }
+
+    /// Of this failure and an earlier one at the same name, the one that decides whether to go on.
+    fn or_earlier(self, earlier: Option<Self>) -> Self {
+        match (self, earlier) {
+            (Self::Unreachable(_) | Self::NoQuorum(_), Some(earlier @ (Self::NotNow(_) | Self::NoQuorum(_)))) => {
+                earlier
+            }
+            (last, _) => last,
+        }
+    }
+
     fn reason(&self) -> &str {
         match self {
             Self::Unreachable(reason) | Self::OutOfTime(reason) | Self::NotNow(reason) | Self::NoQuorum(reason) => {
@@ -262,16 +281,21 @@ impl Engines {
         loop {
             let mut reasons: Vec<String> = Vec::new();
             for address in &self.addresses {
-                let failed: Attempt = match self.connect(address, RELAY_CONNECT_TIME_MAX, Duration::MAX).await {
-                    Ok(client) => match request(client).await {
-                        Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled) => {
-                            self.classify(address, status)
-                        }
-                        answer => return answer.map(Response::into_inner),
-                    },
-                    Err(failed) => failed,
-                };
-                reasons.push(format!("{address}: {}", failed.reason()));
+                let dialler = Dialler::default();
+                for tried in 1..=ADDRESSES_TRIED_MAX {
+                    let connected = self.connect(address, &dialler, RELAY_CONNECT_TIME_MAX, Duration::MAX);
+                    let failed: Attempt = match connected.await {
+                        Ok(client) => match request(client).await {
+                            Err(status) if is_outage(&status) => self.classify(address, status),
+                            answer => return answer.map(Response::into_inner),
+                        },
+                        Err(failed) => failed,
+                    };
+                    reasons.push(format!("{address}: {}", failed.reason()));
+                    if !failed.calls_for_another(&dialler, tried) {
+                        break;
+                    }
+                }
             }
             if Instant::now() + RETRY_PAUSE >= retries_end {
                 let message = format!("no engine can serve the request: {}", reasons.join("; "));
@@ -347,7 +371,7 @@ impl Engines {
 
     /// Connects to the engine at `address`, for calls that outlast the deadline.
     pub async fn client(&self, address: &str) -> Result<Client, Failure> {
-        self.connect(address, CONNECT_TIME_MAX, self.timeout)
+        self.connect(address, &Dialler::default(), CONNECT_TIME_MAX, self.timeout)
             .await
             .map_err(|attempt| Self::failure(address, "cannot connect", attempt))
     }
@@ -362,15 +386,36 @@ impl Engines {
         Failure::new(Kind::Unavailable, format!("{doing}: {reason}"), remedy)
     }
 
-    /// Asks the one engine at `address`.
+    /// Asks the engine at `address`. A name may stand for several, and then the failure of one leads to the next.
     async fn attempt<T>(
         &self,
         address: &str,
         request: &impl AsyncFn(&mut Client) -> Result<T, Status>,
     ) -> Result<T, Attempt> {
+        let dialler = Dialler::default();
+        let (mut earlier, mut tried): (Option<Attempt>, usize) = (None, 0);
+        loop {
+            let failed: Attempt = match self.attempt_once(address, &dialler, request).await {
+                Ok(answer) => return Ok(answer),
+                Err(failed) => failed.or_earlier(earlier),
+            };
+            tried += 1;
+            if self.is_over() || !failed.calls_for_another(&dialler, tried) {
+                return Err(failed);
+            }
+            earlier = Some(failed);
+        }
+    }
+
+    async fn attempt_once<T>(
+        &self,
+        address: &str,
+        dialler: &Dialler,
+        request: &impl AsyncFn(&mut Client) -> Result<T, Status>,
+    ) -> Result<T, Attempt> {
         let time = self.time_left();
         let deadline = Instant::now() + time;
-        let mut client = self.connect(address, CONNECT_TIME_MAX, time).await?;
+        let mut client = self.connect(address, dialler, CONNECT_TIME_MAX, time).await?;
         match tokio::time::timeout_at(deadline, request(&mut client)).await {
             Ok(answer) => answer.map_err(|status| self.classify(address, status)),
             Err(_) => Err(Attempt::OutOfTime(format!("no answer within {}", Seconds(time)))),
@@ -386,19 +431,13 @@ impl Engines {
             }
             _ if status.metadata().contains_key(NO_QUORUM) => Attempt::NoQuorum(status.message().to_owned()),
             _ if status.metadata().contains_key(NODE_SILENT) => Attempt::Refused(status),
-            // Tonic reports a connection that broke during the call with one of these codes, and its cause as the
-            // source.
-            Code::Unavailable | Code::Unknown if status.source().is_some() => {
-                match certificate_refusal(address, &self.connector, &status) {
-                    Some(status) => Attempt::Refused(status),
-                    None => Attempt::Unreachable(match root_cause(&status) {
-                        cause if cause.contains("timed out") => {
-                            "no answer to pings: it is stopped or cut off".to_owned()
-                        }
-                        cause => cause,
-                    }),
-                }
-            }
+            _ if is_broken(&status) => match certificate_refusal(address, &self.connector, &status) {
+                Some(status) => Attempt::Refused(status),
+                None => Attempt::Unreachable(match root_cause(&status) {
+                    cause if cause.contains("timed out") => "no answer to pings: it is stopped or cut off".to_owned(),
+                    cause => cause,
+                }),
+            },
             // An engine may pass `Unknown` on when its own connection breaks while it forwards a request.
             Code::Unavailable | Code::Unknown | Code::DeadlineExceeded | Code::Cancelled => {
                 Attempt::NotNow(status.message().to_owned())
@@ -408,7 +447,13 @@ impl Engines {
     }
 
     /// Connects within `time_max`. The less `time_left` the request has, the sooner its pings time out.
-    async fn connect(&self, address: &str, time_max: Duration, time_left: Duration) -> Result<Client, Attempt> {
+    async fn connect(
+        &self,
+        address: &str,
+        dialler: &Dialler,
+        time_max: Duration,
+        time_left: Duration,
+    ) -> Result<Client, Attempt> {
         let time = time_left.min(time_max);
         let uri = match address.strip_prefix("unix:") {
             Some(path) => format!("unix://{path}"),
@@ -426,7 +471,11 @@ impl Engines {
             // The Unix socket of a local engine needs no TLS.
             match address.starts_with("unix:") {
                 true => endpoint.connect().await,
-                false => endpoint.connect_with_connector(self.connector.clone()).await,
+                false => {
+                    endpoint
+                        .connect_with_connector(self.connector.with_dialler(dialler.clone()))
+                        .await
+                }
             }
         };
         match tokio::time::timeout(time, connecting).await {
@@ -450,6 +499,17 @@ impl Engines {
     fn time_left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
+}
+
+/// Whether a call failed because its connection did: only then has a status a source. The code is `UNKNOWN` or
+/// `INTERNAL` if the connection broke or was shut down during the call.
+pub fn is_broken(status: &Status) -> bool {
+    matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Internal) && status.source().is_some()
+}
+
+/// Whether a relayed call has failed for a reason that another engine, or a later attempt, may not have.
+fn is_outage(status: &Status) -> bool {
+    is_broken(status) || matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled)
 }
 
 fn failure_of_round(doing: &str, round: &Round) -> Failure {
@@ -580,6 +640,17 @@ mod tests {
             "cannot list volumes: none of 2 engines could: 127.0.0.1:1: connection refused; 127.0.0.1:2: connection refused"
         );
     }
+
+    #[test]
+    fn an_engine_that_waits_for_an_election_outweighs_the_other_engines_of_its_name() {
+        let electing = || Some(Attempt::NotNow("electing".to_owned()));
+        for later in [Attempt::Unreachable(String::new()), Attempt::NoQuorum(String::new())] {
+            assert_eq!(later.or_earlier(electing()).reason(), "electing");
+        }
+        let refused = Attempt::Refused(Status::not_found("no such volume"));
+        assert_eq!(refused.or_earlier(electing()).reason(), "no such volume");
+    }
+
     #[test]
     fn a_call_may_travel_between_threads() {
         fn travels(_: impl Send) {}

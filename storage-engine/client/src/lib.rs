@@ -26,6 +26,6 @@ pub mod words;
 
 pub use attach::attach_from;
 pub use engines::{Client, Engines};
-pub use engines::{NO_QUORUM, NODE_SILENT};
+pub use engines::{NO_QUORUM, NODE_SILENT, is_broken};
 pub use failure::{Failure, Kind, exit_code, report};
 pub use waiting::{Pauses, Silence, Waiting};

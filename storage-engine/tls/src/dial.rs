@@ -1,160 +1,131 @@
-//! A tonic connector for the engines' control APIs.
+//! The one way in which Cairn's programs connect to `HOST:PORT`.
 //!
-//! Engines without certificates do not speak TLS. A client with a certificate falls back to plaintext
-//! only where that exposes nothing: on a network that is declared trusted, or to a loopback port of root or of its own user. Any other user
-//! could have taken the port of an engine that is down. A client without a certificate always uses plaintext.
+//! One name may stand for all engines, and a machine without power never refuses. So the name's addresses are raced with staggered starts
+//! (RFC 8305), beginning with the one that last answered this process. The delay halves with each start, so that many dead addresses
+//! cost little more than one.
+//!
+//! A server that is stopped or cut off from its cluster still accepts connections, and would stay the last good one. Only the caller can
+//! tell, and it then connects again. So each further connection of one [`Dialler`] begins behind the address of its previous one.
 
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
-use tokio_util::either::Either;
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 
-use crate::credentials::{Credentials, Current, any_engine};
-use crate::dates;
+use crate::names::{last_good, note_good, resolve};
 
-/// How long a connection attempt runs before the host name's next address is tried in parallel (RFC 8305, section 5).
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// How long the first attempt runs alone, and the least time between two later ones (RFC 8305, section 5).
+const FIRST_DELAY: Duration = Duration::from_millis(250);
+const DELAY_MIN: Duration = Duration::from_millis(10);
 
-/// A connector to an engine's control API, which uses mutual TLS if it has credentials.
+/// Makes successive connections to one service. Its clones share its memory. The caller sets the timeouts.
 #[derive(Clone, Debug, Default)]
-pub struct Connector {
-    credentials: Option<Arc<Credentials>>,
-    is_closed_network: bool,
+pub struct Dialler(Arc<Mutex<Previous>>);
+
+#[derive(Debug, Default)]
+struct Previous {
+    address: Option<SocketAddr>,
+    /// The number of other addresses that the name had, if the last attempt to connect succeeded.
+    alternatives: usize,
 }
 
-type Stream = TokioIo<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
-
-impl Connector {
-    /// A connector that authenticates with `credentials`. If `is_closed_network`, it falls back to plaintext for
-    /// engines without TLS.
-    pub const fn new(credentials: Option<Arc<Credentials>>, is_closed_network: bool) -> Self {
-        Self {
-            credentials,
-            is_closed_network,
-        }
+impl Dialler {
+    fn previous(&self) -> MutexGuard<'_, Previous> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Describes the client certificate's validity period and the local time, for when an engine rejects it as expired;
-    /// `None` without a certificate.
-    pub fn describe_validity(&self) -> Option<String> {
-        let credentials = self.credentials.as_ref()?;
-        let current: Arc<Current> = credentials.current();
-        Some(dates::own(current.begins_unix_s, current.ends_unix_s))
-    }
-
-    /// The seconds until the client certificate expires, if there is one and it expires soon.
-    pub fn ends_soon_in_s(&self) -> Option<i64> {
-        self.credentials.as_ref()?.current().validity().ends_soon_in_s()
-    }
-
-    async fn connect(self, host: String, port: u16) -> io::Result<Stream> {
-        let stream = dial((host, port)).await?;
-        let Some(credentials) = self.credentials else {
-            return Ok(TokioIo::new(Either::Left(stream)));
+    /// Connects to the first address of `HOST:PORT` that answers.
+    ///
+    /// # Errors
+    /// The resolver's error, or that of the last attempt.
+    pub async fn dial(&self, name: &str) -> io::Result<TcpStream> {
+        self.previous().alternatives = 0;
+        let mut addresses: Vec<SocketAddr> = resolve(name).await?;
+        let place = |wanted: Option<SocketAddr>| addresses.iter().position(|address| Some(*address) == wanted);
+        let behind: Option<usize> = place(self.previous().address).map(|place| place + 1);
+        let first: usize = behind.or_else(|| place(last_good(name))).unwrap_or(0);
+        addresses.rotate_left(first);
+        let (address, stream): (SocketAddr, TcpStream) = first_to_answer(&addresses).await?;
+        stream.set_nodelay(true)?;
+        note_good(name, address);
+        *self.previous() = Previous {
+            address: Some(address),
+            alternatives: addresses.len() - 1,
         };
-        let peer: SocketAddr = stream.peer_addr()?;
-        let connector = TlsConnector::from(credentials.current().client.clone());
-        match connector.connect(any_engine(), stream).await {
-            Ok(stream) => Ok(TokioIo::new(Either::Right(Box::new(stream)))),
-            Err(error) if is_plaintext_server(&error) => {
-                if self.is_closed_network || is_trusted_neighbour(peer) {
-                    return Ok(TokioIo::new(Either::Left(dial(peer).await?)));
-                }
-                let reason = "it does not speak TLS: it has no [tls] section";
-                Err(io::Error::other(reason))
-            }
-            Err(error) => Err(dates::dated(error)),
-        }
+        Ok(stream)
+    }
+
+    /// How many addresses the name has besides that of the last connection; 0 if none of them answered.
+    pub fn alternatives(&self) -> usize {
+        self.previous().alternatives
     }
 }
 
-#[cfg(target_os = "linux")]
-fn is_trusted_neighbour(peer: SocketAddr) -> bool {
-    peer.ip().is_loopback() && crate::local_sockets::has_trusted_listener(peer)
-}
-
-/// Engines run only on Linux.
-#[cfg(not(target_os = "linux"))]
-const fn is_trusted_neighbour(_peer: SocketAddr) -> bool {
-    false
-}
-
-/// Connects to the first of a name's addresses that answers.
+/// Connects once to the first address of `HOST:PORT` that answers.
 ///
 /// # Errors
 /// The resolver's error, or that of the last attempt.
-pub async fn dial(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    let stream: TcpStream = first_to_answer(lookup_host(address).await?.collect()).await?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
+pub async fn dial(name: &str) -> io::Result<TcpStream> {
+    Dialler::default().dial(name).await
 }
 
-/// Connects to the addresses with staggered starts, and returns the first connection. One name may resolve to all
-/// engines, and a powered-off node never refuses, so waiting for it would use up the caller's timeout.
-async fn first_to_answer(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    let mut attempts: JoinSet<io::Result<TcpStream>> = JoinSet::new();
+/// Connects to the addresses with staggered starts, and returns the first connection with its address.
+///
+/// # Errors
+/// That of the last attempt.
+pub async fn first_to_answer(addresses: &[SocketAddr]) -> io::Result<(SocketAddr, TcpStream)> {
+    let mut attempts: JoinSet<io::Result<(SocketAddr, TcpStream)>> = JoinSet::new();
     let mut failure: io::Error = io::Error::other("the name has no address");
-    let mut untried = addresses.into_iter();
+    let (mut untried, mut delay) = (addresses.iter(), FIRST_DELAY);
     loop {
-        if let Some(address) = untried.next() {
-            attempts.spawn(TcpStream::connect(address));
+        if let Some(&address) = untried.next() {
+            attempts.spawn(async move { TcpStream::connect(address).await.map(|stream| (address, stream)) });
+        } else {
+            delay = Duration::MAX;
         }
-        match timeout(ATTEMPT_DELAY, attempts.join_next()).await {
+        match timeout(delay, attempts.join_next()).await {
             Ok(Some(ended)) => match ended? {
-                Ok(stream) => return Ok(stream),
+                Ok(connected) => return Ok(connected),
                 Err(error) => failure = error,
             },
             Ok(None) => return Err(failure),
-            Err(_) => {}
+            Err(_) => delay = (delay / 2).max(DELAY_MIN),
         }
     }
 }
 
-/// Whether a handshake error means that the server does not use TLS: it sent an HTTP/2 frame, or closed the connection.
-fn is_plaintext_server(error: &io::Error) -> bool {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
-    match cause {
-        Some(rustls::Error::InvalidMessage(_)) => true,
-        Some(_) => false,
-        None => matches!(
-            error.kind(),
-            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
-        ),
-    }
+/// `HOST:PORT` of a URL. An IPv6 address keeps its brackets.
+pub(crate) fn name_in(url: &Uri) -> String {
+    let default: u16 = if url.scheme_str() == Some("https") { 443 } else { 80 };
+    format!(
+        "{}:{}",
+        url.host().unwrap_or_default(),
+        url.port_u16().unwrap_or(default)
+    )
 }
 
-impl Service<Uri> for Connector {
-    type Response = Stream;
+/// A connector for hyper's clients.
+impl Service<Uri> for Dialler {
+    type Response = TokioIo<TcpStream>;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<TcpStream>>> + Send>>;
 
     fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, address: Uri) -> Self::Future {
-        let host = address.host().unwrap_or_default();
-        // A URI puts an IPv6 address in brackets, which the resolver does not accept.
-        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let port = address.port_u16();
-        let connector = self.clone();
-        Box::pin(async move {
-            let port = port.ok_or_else(|| io::Error::other("the address has no port"))?;
-            connector.connect(host, port).await
-        })
+    fn call(&mut self, url: Uri) -> Self::Future {
+        let dialler: Self = self.clone();
+        Box::pin(async move { dialler.dial(&name_in(&url)).await.map(TokioIo::new) })
     }
 }
 
@@ -163,9 +134,10 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
+    use crate::names::tests::define;
 
     #[tokio::test]
-    async fn an_address_that_never_answers_does_not_hide_the_next_one() {
+    async fn addresses_that_never_answer_do_not_hide_the_next_one() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let full = socket.listen(1).unwrap();
@@ -177,9 +149,37 @@ mod tests {
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let live = listener.local_addr().unwrap();
-        let connected = timeout(Duration::from_secs(60), first_to_answer(vec![silent, silent, live])).await;
+        let mut addresses = vec![silent; 20];
+        addresses.push(live);
+        define("many.invalid:7", &addresses);
+        let connected = timeout(Duration::from_secs(60), dial("many.invalid:7")).await;
         assert_eq!(connected.unwrap().unwrap().peer_addr().unwrap(), live);
+        assert_eq!(last_good("many.invalid:7"), Some(live));
         assert!(!queued.is_empty());
-        assert!(first_to_answer(Vec::new()).await.is_err());
+        assert!(first_to_answer(&[]).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_second_connection_goes_elsewhere_and_other_diallers_follow_it() {
+        let name = "two.invalid:7";
+        let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
+        define(name, &addresses);
+        let dialler = Dialler::default();
+        assert_eq!(dialler.dial(name).await.unwrap().peer_addr().unwrap(), addresses[0]);
+        assert_eq!(dialler.alternatives(), 1);
+        assert_eq!(dialler.dial(name).await.unwrap().peer_addr().unwrap(), addresses[1]);
+        assert_eq!(dial(name).await.unwrap().peer_addr().unwrap(), addresses[1]);
+    }
+
+    #[test]
+    fn a_url_without_a_port_has_that_of_its_scheme() {
+        for (url, name) in [
+            ("https://a/b", "a:443"),
+            ("http://[::1]", "[::1]:80"),
+            ("http://a:7", "a:7"),
+        ] {
+            assert_eq!(name_in(&url.parse().unwrap()), name);
+        }
     }
 }

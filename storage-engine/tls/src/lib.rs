@@ -11,6 +11,8 @@ pub mod bearer;
 #[cfg(feature = "connections")]
 mod bulk;
 #[cfg(feature = "connections")]
+mod connector;
+#[cfg(feature = "connections")]
 mod credentials;
 #[cfg(feature = "connections")]
 mod dates;
@@ -22,6 +24,8 @@ mod enrol;
 mod identity;
 #[cfg(all(feature = "connections", target_os = "linux"))]
 pub mod local_sockets;
+#[cfg(feature = "connections")]
+mod names;
 pub mod pem;
 pub mod private;
 #[cfg(feature = "connections")]
@@ -43,13 +47,17 @@ pub use authority::{Authority, AuthorityError, Issued, Standing};
 #[cfg(feature = "connections")]
 pub use bulk::BulkLink;
 #[cfg(feature = "connections")]
+pub use connector::Connector;
+#[cfg(feature = "connections")]
 pub use credentials::{Credentials, CredentialsError, Current, Paths};
 #[cfg(feature = "connections")]
-pub use dial::{Connector, dial};
+pub use dial::{Dialler, dial, first_to_answer};
 #[cfg(feature = "connections")]
 pub use enrol::{DAYS, Enrolled, Issuer, JoinToken, NoToken};
 #[cfg(feature = "connections")]
 pub use identity::{Identity, IdentityError, Role};
+#[cfg(feature = "connections")]
+pub use names::resolve;
 #[cfg(feature = "connections")]
 pub use public_key::{PublicKey, is_issued_by, is_valid_now, new_key, public_half};
 #[cfg(feature = "connections")]

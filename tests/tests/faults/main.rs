@@ -6,6 +6,7 @@ mod catalogue;
 mod copies;
 mod corrupt_disk;
 mod count;
+mod dialling;
 mod differences;
 mod directories;
 mod durable;

@@ -134,7 +134,7 @@ impl Peers {
 
     /// Connects to a peer's plugin. `ConnectionRefused` means that the node runs and its plugin does not.
     async fn dial(&self, peer: &Peer) -> io::Result<TcpStream> {
-        timeout(CONNECT_TIME_MAX, TcpStream::connect(self.address(peer))).await?
+        timeout(CONNECT_TIME_MAX, cairn_tls::dial(&self.address(peer))).await?
     }
 
     /// Sends a request to a peer. The answer has no timeout while TCP keepalives succeed, since the peer may have to

@@ -108,8 +108,8 @@ pub(super) async fn ask_node(engine: &Arc<Engine>, record: &NodeRecord) -> Resul
 
 /// Whether this node can resolve the address's host name.
 async fn is_resolved(address: &str) -> bool {
-    let found = tokio::time::timeout(NAME_TIMEOUT, tokio::net::lookup_host(address)).await;
-    found.is_ok_and(|found| found.is_ok_and(|mut all| all.next().is_some()))
+    let found = tokio::time::timeout(NAME_TIMEOUT, cairn_tls::resolve(address)).await;
+    found.is_ok_and(|found| found.is_ok_and(|all| !all.is_empty()))
 }
 
 fn node_status(record: &NodeRecord, spec: api::NodeSpec, answer: Result<api::NodeInfo, Status>) -> api::NodeStatus {

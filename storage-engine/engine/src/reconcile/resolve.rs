@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use tokio::net::{TcpStream, lookup_host};
+use cairn_tls::{first_to_answer, resolve};
+use tokio::time::timeout;
 
 use crate::tasks::spawn_boxed;
 
@@ -19,11 +20,8 @@ const TRY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Resolves `HOST:PORT` to its sorted addresses; empty if the lookup fails.
 pub(super) async fn all(address: &str) -> Vec<SocketAddr> {
-    if let Ok(address) = address.parse() {
-        return vec![address];
-    }
-    let mut found: Vec<SocketAddr> = match tokio::time::timeout(TIMEOUT, lookup_host(address)).await {
-        Ok(Ok(found)) => found.collect(),
+    let mut found: Vec<SocketAddr> = match timeout(TIMEOUT, resolve(address)).await {
+        Ok(Ok(found)) => found,
         Ok(Err(_)) | Err(_) => Vec::new(),
     };
     found.sort();
@@ -33,7 +31,6 @@ pub(super) async fn all(address: &str) -> Vec<SocketAddr> {
 
 struct Addresses {
     since: Instant,
-    all: Vec<SocketAddr>,
     chosen: SocketAddr,
 }
 
@@ -77,24 +74,20 @@ impl Resolver {
             .due(Instant::now())
             .into_iter()
             .map(|name| {
-                let known = self
-                    .answers
-                    .get(&name)
-                    .map(|answer| (answer.all.clone(), answer.chosen));
+                let current: Option<SocketAddr> = self.get(&name);
                 spawn_boxed(async move {
-                    let all = all(&name).await;
-                    let chosen = choose(&all, known).await;
-                    (name, all, chosen)
+                    let chosen: Option<SocketAddr> = choose(&all(&name).await, current).await;
+                    (name, chosen)
                 })
             })
             .collect();
         for task in asked {
             // A name that fails to resolve keeps its last address, since the peer may still be there.
-            if let Ok((name, all, Some(chosen))) = task.await {
+            if let Ok((name, Some(chosen))) = task.await {
                 let since = Instant::now();
                 has_changed |= self
                     .answers
-                    .insert(name, Addresses { since, all, chosen })
+                    .insert(name, Addresses { since, chosen })
                     .is_none_or(|before| before.chosen != chosen);
             }
         }
@@ -108,22 +101,19 @@ impl Resolver {
     }
 }
 
-/// Chooses among a name's addresses: the current one if the set is unchanged, else the first that accepts a connection.
-async fn choose(all: &[SocketAddr], known: Option<(Vec<SocketAddr>, SocketAddr)>) -> Option<SocketAddr> {
-    if let Some((before, chosen)) = known
-        && before == all
-    {
-        return Some(chosen);
+/// Chooses among a name's addresses. The current one gets a whole timeout to itself, since a change ends the links to
+/// it. It also stays if no other answers.
+async fn choose(all: &[SocketAddr], current: Option<SocketAddr>) -> Option<SocketAddr> {
+    if all.len() <= 1 {
+        return all.first().copied();
     }
-    if let [only] = all {
-        return Some(*only);
-    }
-    for address in all {
-        if let Ok(Ok(_)) = tokio::time::timeout(TRY_TIMEOUT, TcpStream::connect(address)).await {
-            return Some(*address);
+    let current: Option<SocketAddr> = current.filter(|current| all.contains(current));
+    for candidates in [current.as_slice(), all] {
+        if let Ok(Ok((address, _))) = timeout(TRY_TIMEOUT, first_to_answer(candidates)).await {
+            return Some(address);
         }
     }
-    all.first().copied()
+    current.or_else(|| all.first().copied())
 }
 
 #[cfg(test)]
@@ -154,10 +144,10 @@ mod tests {
         let alive = listener.local_addr().unwrap();
         let dead = SocketAddr::new([127, 0, 0, 2].into(), alive.port());
         assert_eq!(choose(&[dead, alive], None).await, Some(alive));
+        assert_eq!(choose(&[dead, alive], Some(dead)).await, Some(alive));
         drop(listener);
-        let all = vec![dead, alive];
-        assert_eq!(choose(&all, Some((all.clone(), alive))).await, Some(alive));
-        assert_eq!(choose(&[], Some((all, alive))).await, None);
+        assert_eq!(choose(&[dead, alive], Some(alive)).await, Some(alive));
+        assert_eq!(choose(&[], Some(alive)).await, None);
     }
 
     #[test]
@@ -171,7 +161,6 @@ mod tests {
                 name,
                 Addresses {
                     since,
-                    all: Vec::new(),
                     chosen: ([127, 0, 0, 1], 7).into(),
                 },
             );

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use cairn_api::control::control_client::ControlClient;
-use cairn_tls::Connector;
+use cairn_tls::{Connector, Dialler};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
@@ -56,7 +56,7 @@ impl Channels {
                     .timeout(CALL_TIMEOUT)
                     .http2_keep_alive_interval(KEEP_ALIVE)
                     .keep_alive_timeout(KEEP_ALIVE)
-                    .connect_with_connector_lazy(self.connector.clone());
+                    .connect_with_connector_lazy(self.connector.with_dialler(Dialler::default()));
                 channels.insert(address.to_owned(), channel.clone());
                 channel
             }

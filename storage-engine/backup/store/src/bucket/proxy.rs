@@ -9,21 +9,22 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use cairn_tls::Dialler;
 use hyper::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tower_service::Service;
 
 use super::credentials::filled;
 use super::transfer::{AnyError, root_cause};
 
+/// How long a connection may take, with the lookup of the name and a proxy's tunnel.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long a connection attempt runs before the host's next address is tried too (RFC 8305, section 5).
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// Loopback addresses bypass the proxy, whose loopback is not this machine's.
 const ALWAYS_DIRECT: &str = "localhost,127.0.0.0/8,::1";
 
@@ -48,6 +49,7 @@ pub(super) struct Routes {
     proxies: Arc<Matcher>,
     /// Whether requests without TLS may go to a proxy.
     proxies_plain: bool,
+    dialler: Dialler,
 }
 
 impl Routes {
@@ -55,6 +57,7 @@ impl Routes {
         Self {
             proxies: Arc::new(proxies),
             proxies_plain: true,
+            dialler: Dialler::default(),
         }
     }
 
@@ -87,6 +90,7 @@ impl Routes {
     pub(super) fn for_identities(&self) -> Self {
         Self {
             proxies_plain: false,
+            dialler: Dialler::default(),
             ..self.clone()
         }
     }
@@ -98,11 +102,7 @@ impl Routes {
     }
 
     async fn connect(self, uri: Uri) -> Result<Link, AnyError> {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_TIME_MAX));
-        tcp.set_connection_attempt_delay(Some(ATTEMPT_DELAY));
+        let mut tcp: Dialler = self.dialler.clone();
         let link = |stream: TokioIo<TcpStream>, is_proxied: bool| Link { stream, is_proxied };
         let Some(proxy) = self.proxy(&uri) else {
             return Ok(link(tcp.call(uri).await?, false));
@@ -139,7 +139,11 @@ impl Service<Uri> for Routes {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        Box::pin(self.clone().connect(uri))
+        let routes: Self = self.clone();
+        Box::pin(async move {
+            let linked = timeout(CONNECT_TIME_MAX, routes.connect(uri)).await;
+            linked.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
+        })
     }
 }
 
