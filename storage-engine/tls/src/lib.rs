@@ -12,6 +12,8 @@ pub mod bearer;
 mod bulk;
 #[cfg(feature = "connections")]
 mod connector;
+#[cfg(all(feature = "connections", target_os = "linux"))]
+mod conntrack;
 #[cfg(feature = "connections")]
 mod credentials;
 #[cfg(feature = "connections")]
@@ -26,6 +28,8 @@ mod identity;
 pub mod local_sockets;
 #[cfg(feature = "connections")]
 mod names;
+#[cfg(all(feature = "connections", target_os = "linux"))]
+mod netlink;
 pub mod pem;
 pub mod private;
 #[cfg(feature = "connections")]

@@ -3,23 +3,22 @@
 //! TCP carries no credentials, so the kernel is asked (`sock_diag(7)`). Two of its answers must not be believed:
 //! - A socket that its process has closed has no inode, and is reported as root's.
 //! - If the connection is gone, a listener on the client's port is reported instead.
+//!
+//! If the packet filter has translated the connection, no socket has the addresses that the server sees. Then those from before the
+//! translation are looked up, but only if both are loopback addresses, which nothing from outside this machine has.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsRawFd as _, OwnedFd};
 
 use bytes::{Buf as _, BufMut as _};
 use nix::libc::{AF_INET, AF_INET6, ENOENT, IPPROTO_TCP};
-use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket};
+use nix::sys::socket::SockProtocol;
 use nix::unistd::Uid;
 
-/// Constants from `linux/netlink.h` and `linux/sock_diag.h`.
-const NLMSG_ERROR: u16 = 2;
-const NLM_F_REQUEST: u16 = 1;
+use crate::{conntrack, netlink};
+
+/// From `linux/sock_diag.h`.
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
-const HEADER_BYTES: usize = 16;
-/// The length of a netlink header and an `inet_diag_req_v2`.
-const REQUEST_BYTES: u32 = 72;
 /// The offset of the user id in an `inet_diag_msg`. The inode follows it.
 const UID_OFFSET: usize = 64;
 const TCP_LISTEN: u8 = 10;
@@ -34,7 +33,17 @@ pub fn is_trusted(user: Uid) -> bool {
 /// # Errors
 /// If the kernel knows no such socket, or cannot be asked.
 pub fn client_owner(from: SocketAddr, to: SocketAddr) -> io::Result<Option<Uid>> {
-    Ok(find(from, to)?.and_then(|(state, user)| (state != TCP_LISTEN).then_some(user)))
+    let owner = |from: SocketAddr, to: SocketAddr| -> io::Result<Option<Uid>> {
+        Ok(find(from, to)?.and_then(|(state, user)| (state != TCP_LISTEN).then_some(user)))
+    };
+    let direct: io::Result<Option<Uid>> = owner(from, to);
+    if matches!(direct, Ok(Some(_))) {
+        return direct;
+    }
+    match conntrack::original(from, to) {
+        Some((from, to)) if from.ip().is_loopback() && to.ip().is_loopback() => owner(from, to),
+        _ => direct,
+    }
 }
 
 /// Whether a trusted user listens at this address of this machine.
@@ -45,41 +54,27 @@ pub(crate) fn has_trusted_listener(address: SocketAddr) -> bool {
 
 /// The state and the user of a socket, unless it is closed.
 fn find(from: SocketAddr, to: SocketAddr) -> io::Result<Option<(u8, Uid)>> {
-    // The kernel answers before `send` returns, so nothing waits.
-    let flags: SockFlag = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let kernel: OwnedFd = socket(
-        AddressFamily::Netlink,
-        SockType::Datagram,
-        flags,
-        SockProtocol::NetlinkSockDiag,
-    )?;
-    send(kernel.as_raw_fd(), &request(from, to)?, MsgFlags::empty())?;
-    let mut answer: [u8; 1024] = [0; 1024];
-    recv(kernel.as_raw_fd(), &mut answer, MsgFlags::empty())?;
-    let (header, mut body): (&[u8], &[u8]) = answer.split_at(HEADER_BYTES);
-    if (&header[4..]).get_u16_ne() == NLMSG_ERROR {
+    let answer: Vec<u8> = match netlink::ask(SockProtocol::NetlinkSockDiag, SOCK_DIAG_BY_FAMILY, &request(from, to)?) {
         // A kernel without the module answers as if there were no such socket.
-        return match -body.get_i32_ne() {
-            ENOENT => Err(io::Error::other(
-                "the socket was not found: is the module tcp_diag available?",
-            )),
-            error => Err(io::Error::from_raw_os_error(error)),
-        };
-    }
+        Err(error) if error.raw_os_error() == Some(ENOENT) => {
+            return Err(io::Error::other(
+                "the socket was not found: is the module tcp_diag available, and is its address not translated?",
+            ));
+        }
+        answer => answer?,
+    };
+    let mut body: &[u8] = &answer;
     let state: u8 = body[1];
     body.advance(UID_OFFSET);
     let (uid, inode): (u32, u32) = (body.get_u32_ne(), body.get_u32_ne());
     Ok((inode != 0).then_some((state, Uid::from_raw(uid))))
 }
 
+/// An `inet_diag_req_v2` for one socket.
 fn request(from: SocketAddr, to: SocketAddr) -> io::Result<Vec<u8>> {
     let byte = |number: i32| u8::try_from(number).map_err(io::Error::other);
     let is_v4: bool = from.ip().to_canonical().is_ipv4();
     let mut request: Vec<u8> = Vec::new();
-    request.put_u32_ne(REQUEST_BYTES);
-    request.put_u16_ne(SOCK_DIAG_BY_FAMILY);
-    request.put_u16_ne(NLM_F_REQUEST);
-    request.put_bytes(0, 8);
     request.put_slice(&[byte(if is_v4 { AF_INET } else { AF_INET6 })?, byte(IPPROTO_TCP)?, 0, 0]);
     // Match sockets in any TCP state.
     request.put_u32_ne(u32::MAX);

@@ -6,10 +6,15 @@ use std::os::unix::net::UnixListener;
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::alone;
+use cairn_tests::command::system;
 use cairn_tests::config::Credentials;
+use cairn_tests::net::Namespace;
 use cairn_tests::{Binaries, Cluster, Tool};
 
 fn refuses_other_users(has_certificate: bool) -> Result<()> {
+    let namespace: Namespace = Namespace::new()?;
+    namespace.enter()?;
+    Tool::new(system("ip")).args(["link", "set", "lo", "up"]).ok()?;
     let options = alone().with_disks(256 << 20);
     let mut cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
     if has_certificate {
@@ -44,6 +49,16 @@ fn refuses_other_users(has_certificate: bool) -> Result<()> {
         let ran = as_nobody(&cluster.engines[0].control_address(), words)?;
         ran.failed_with("asks for a certificate")?;
     }
+    // Users are told apart behind a translated address too.
+    let (translated, engine) = ("127.0.0.9:9", cluster.engines[0].control_address());
+    let rules = format!(
+        "add table ip t; add chain ip t out {{ type nat hook output priority -100; }}; add rule ip t out ip daddr 127.0.0.9 tcp dport 9 dnat to {engine}"
+    );
+    Tool::new(system("nft")).arg(rules).ok()?;
+    as_nobody(translated, "volume list")?.failed_with("asks for a certificate")?;
+    Tool::new(&program)
+        .args(["--engine", translated, "volume", "list"])
+        .ok()?;
     let socket = home.path().join("control.sock");
     let _listener = UnixListener::bind(&socket)?;
     fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))?;
