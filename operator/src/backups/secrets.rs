@@ -20,7 +20,7 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use cairn_backup::{Added, Bucket, Credentials, Error, Identity, KeyKeeper, Location, Provider, Target};
+use cairn_backup::{Added, Bucket, Credentials, Error, Identity, KeyKeeper, Location, Provider, Target, Watchdog};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
@@ -236,7 +236,10 @@ impl SharedSecret {
     /// Opens or creates the repository at a location that is new to its target.
     async fn add(&self, desired: &BackupTarget, location: Location, given: UserSecret) -> Result<Added> {
         if let Location::Dir(path) = &location {
-            std::fs::create_dir_all(path).with_context(|| format!("cannot make {location}: the chart's value backups.volume must be a volume that user 65532 can write"))?;
+            let watchdog = Watchdog::new(path, STORE_TIMEOUT);
+            let made: std::io::Result<()> =
+                blocking(move |_| watchdog.run(|path| std::fs::create_dir_all(path))).await?;
+            made.with_context(|| format!("cannot make {location}: the chart's value backups.volume must be a volume that user 65532 can write"))?;
         }
         let name: String = desired.name_any();
         if let Some((old, place)) = self.known(&format!("{name}.json")).zip(unconfirmed_place(desired)) {

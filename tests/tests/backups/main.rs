@@ -8,6 +8,7 @@ mod csi;
 mod csi_groups;
 mod failovers;
 mod gate;
+mod hung;
 mod identities;
 mod kills;
 #[path = "../watch/label.rs"]

@@ -6,10 +6,12 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf, absolute};
+use std::time::Duration;
 
 use cairn_api::reason::Reason;
 use cairn_backup::{
-    Added, Bucket, Credentials, Error, Filesystem, Identity, KeyKeeper, Location, Provider, Target, Targets, check_name,
+    Added, Bucket, Credentials, Error, Filesystem, Identity, KeyKeeper, Location, Provider, Target, Targets, Watchdog,
+    check_name,
 };
 use cairn_tls::pem;
 
@@ -28,6 +30,8 @@ const REGION_DEFAULT: &str = "us-east-1";
 struct KeyFile<'a> {
     path: &'a Path,
     may_reuse: bool,
+    /// The file may be on the same file server as a directory that hangs.
+    timeout: Duration,
 }
 
 impl fmt::Display for KeyFile<'_> {
@@ -38,18 +42,24 @@ impl fmt::Display for KeyFile<'_> {
 
 impl KeyKeeper for KeyFile<'_> {
     fn read(&self) -> Result<Option<Vec<u8>>, Error> {
-        let mut bytes: Vec<u8> = Vec::new();
-        match File::open(self.path).and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::Invalid(format!(
+        let read = |path: &Path| -> io::Result<Vec<u8>> {
+            let mut bytes: Vec<u8> = Vec::new();
+            File::open(path)?.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+            Ok(bytes)
+        };
+        match Watchdog::new(self.path, self.timeout).run(read)? {
+            Ok(bytes) => Ok((!bytes.is_empty()).then_some(bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(Error::Invalid(format!(
                 "cannot read the recovery key from {self}: {error}"
             ))),
-            _ => Ok((!bytes.is_empty()).then_some(bytes)),
         }
     }
 
     fn write(&self, text: &str) -> Result<(), Error> {
-        let write = || {
-            let mut file: File = pem::open_private(File::options().append(true).create(true), self.path)?;
+        let text: String = text.to_owned();
+        let write = move |path: &Path| -> io::Result<()> {
+            let mut file: File = pem::open_private(File::options().append(true).create(true), path)?;
             if !file.metadata().is_ok_and(|known| known.is_file() && known.len() == 0) {
                 return Err(io::Error::other("it is not an empty file"));
             }
@@ -57,9 +67,9 @@ impl KeyKeeper for KeyFile<'_> {
             file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
-            absolute(self.path)?.parent().map_or(Ok(()), pem::flush_folder)
+            absolute(path)?.parent().map_or(Ok(()), pem::flush_folder)
         };
-        write().map_err(|error| {
+        Watchdog::new(self.path, self.timeout).run(write)?.map_err(|error| {
             Error::Failed(format!(
                 "nothing was changed: cannot write the recovery key to {self}: {error}"
             ))
@@ -188,11 +198,28 @@ fn keep_apart(key_file: &Path, directory: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Removes the directories of a failed `add`. Left empty, they would look like a file server that is not mounted.
-fn remove_empty(folders: &[&Path]) {
-    for folder in folders {
+/// Creates a new target's directory if it is missing. Returns how many directories that has created.
+fn make_missing(path: &Path) -> Result<usize, CliError> {
+    let missing: usize = path.ancestors().take_while(|folder| !folder.exists()).count();
+    if missing > 0 {
+        Filesystem::require_lasting(path).map_err(to_cli_error)?;
+        contexts::make_folder(path)?;
+    }
+    Ok(missing)
+}
+
+/// Removes the `count` directories of a failed `add`. Left empty, they would look like a file server that is not
+/// mounted.
+fn remove_empty(path: &Path, count: usize) {
+    for folder in path.ancestors().take(count) {
         let _ = std::fs::remove_dir(folder);
     }
+}
+
+fn has_backups(path: &Path) -> bool {
+    path.join("backups")
+        .read_dir()
+        .is_ok_and(|mut all| all.next().is_some())
 }
 
 /// Gives a known target new credentials. That needs no recovery key, which is meant to be kept elsewhere.
@@ -229,7 +256,8 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
         return renew(job, args, location);
     };
     let known: Option<Target> = job.targets.own.load(name).ok();
-    let mut new_folders: Vec<&Path> = Vec::new();
+    let watched = |path: &Path| Watchdog::new(path, job.global.timeout);
+    let mut new_folders: usize = 0;
     match (&known, &location) {
         (Some(known), _) if known.location != location && known.location.to_string() != location.to_string() => {
             let remedy: String = format!("choose another name, or `cairn backup target remove {name}` first");
@@ -240,11 +268,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
             ));
         }
         // A directory that still contains backups has only lost the repository's header.
-        (Some(_), Location::Dir(path))
-            if path
-                .join("backups")
-                .read_dir()
-                .is_ok_and(|mut all| all.next().is_some()) => {}
+        (Some(_), Location::Dir(path)) if watched(path).run(has_backups).map_err(to_cli_error)? => {}
         (Some(known), Location::Dir(_)) => {
             if let Err(absent @ Error::Unavailable(_)) = known.open(job.runtime, job.global.timeout) {
                 return Err(to_cli_error(absent).with_remedy(format!(
@@ -252,11 +276,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
                 )));
             }
         }
-        (_, Location::Dir(path)) if !path.exists() => {
-            Filesystem::require_lasting(path).map_err(to_cli_error)?;
-            new_folders.extend(path.ancestors().take_while(|folder| !folder.exists()));
-            contexts::make_folder(path)?;
-        }
+        (None, Location::Dir(path)) => new_folders = watched(path).run(make_missing).map_err(to_cli_error)??,
         _ => {}
     }
     let Added {
@@ -268,13 +288,19 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
         &KeyFile {
             path: key_file,
             may_reuse: args.reuse_key,
+            timeout: job.global.timeout,
         },
         known.as_ref(),
         job.targets.common.retired(),
         job.runtime,
         job.global.timeout,
     )
-    .inspect_err(|_| remove_empty(&new_folders))
+    .inspect_err(|_| {
+        if let Location::Dir(path) = &location {
+            // The error that is reported is the first one.
+            let _ = watched(path).run(move |path| remove_empty(path, new_folders));
+        }
+    })
     .map_err(to_cli_error)?;
     warnings
         .iter()
@@ -304,6 +330,7 @@ pub(super) fn add_key(job: &Job<'_>, name: &str, file: &Path) -> Result<(), CliE
     add(&KeyFile {
         path: file,
         may_reuse: false,
+        timeout: job.global.timeout,
     })?;
     remark(&format!(
         "Keep {} away from this cluster and this machine.",

@@ -1,20 +1,23 @@
 //! A directory, local or on NFS. An object is written under a temporary name, flushed, and linked to its key, which fails if that exists.
+//!
+//! Only the threads of the [`Watchdog`] call the filesystem.
 
-use std::fs::{self, DirEntry, File};
+use std::fs::{self, DirEntry, File, ReadDir};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_backup_core::format::{HEADER, Id};
 use cairn_backup_core::store::{OBJECT_BYTES_MAX, Object, Span};
 use cairn_backup_core::{Error, Pending, Result, Store};
-use tokio::runtime::Handle;
 
 use crate::filesystem::Filesystem;
 #[cfg(unix)]
 use crate::modes;
-use crate::task::{now_unix_s, random, spawn, unix_s};
+use crate::task::{now_unix_s, random, unix_s};
+use crate::watchdog::{Progress, Watchdog};
 
 /// The folder of objects that are being written.
 pub(crate) const INCOMING: &str = ".incoming";
@@ -22,6 +25,11 @@ pub(crate) const INCOMING: &str = ".incoming";
 const INCOMING_AGE_MAX_S: u64 = 3600;
 /// How often a write is attempted if its temporary file or folder is removed meanwhile.
 const WRITES_MAX: usize = 4;
+/// How much is read, or written and flushed, between two signs of progress, so that a slow directory is not taken for a
+/// hung one.
+const PIECE_BYTES: usize = 4 << 20;
+/// The most entries that one request of a listing reads.
+const PAGE: usize = 1000;
 /// Created with the repository: an NFS client may cache that a folder is absent, and miss what others put in it.
 const FOLDERS: [&str; 13] = [
     "backups",
@@ -46,49 +54,35 @@ const RESERVE_BYTES: usize = 1 << 20;
 
 /// A [`Store`] in a directory, local or on NFS.
 pub struct Directory {
-    root: PathBuf,
-    runtime: Handle,
+    watchdog: Watchdog,
     /// The first write tightens the permissions of the existing folders. A reader changes nothing.
     has_written: AtomicBool,
 }
 
 impl Directory {
     /// Opens the directory, and deletes stale temporary files. It is never created here: its mount may be missing.
-    pub fn new(root: PathBuf, runtime: Handle) -> Self {
-        let is_stale = |entry: &DirEntry| {
-            entry
-                .metadata()
-                .and_then(|known| known.modified())
-                .is_ok_and(|time| unix_s(time) + INCOMING_AGE_MAX_S < now_unix_s())
-        };
-        for entry in fs::read_dir(root.join(INCOMING))
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter(is_stale)
-        {
-            // Without write permission, the file is left to the next writer.
-            let _ = fs::remove_file(entry.path());
-        }
-        Self {
-            root,
-            runtime,
+    /// A request fails once it has made no progress for `timeout`.
+    pub fn open(root: &Path, timeout: Duration) -> Result<Self> {
+        let watchdog = Watchdog::new(root, timeout);
+        let cleaned: Pending<()> = watchdog.begin(|root, progress| {
+            remove_stale(root, progress);
+            Ok(())
+        });
+        cleaned.wait()?;
+        Ok(Self {
+            watchdog,
             has_written: AtomicBool::new(false),
-        }
+        })
     }
 
     fn run<T: Send + 'static>(
         &self,
         key: &str,
-        work: impl FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&Path, &Path, &Progress) -> io::Result<T> + Send + 'static,
     ) -> Pending<T> {
-        let (root, path): (PathBuf, PathBuf) = (self.root.clone(), self.root.join(key));
-        let task = self
-            .runtime
-            .spawn_blocking(move || work(&root, &path).map_err(|error| explain(&root, &path, &error)));
-        spawn(&self.runtime, async {
-            task.await.map_err(|error| Error::Failed(error.to_string()))?
-        })
+        let path: PathBuf = self.watchdog.path().join(key);
+        self.watchdog
+            .begin(move |root, progress| work(root, &path, progress).map_err(|error| explain(root, &path, &error)))
     }
 
     fn cannot_lock<T>(&self) -> Pending<T> {
@@ -102,11 +96,11 @@ impl Directory {
 
 impl Store for Directory {
     fn location(&self) -> String {
-        self.root.display().to_string()
+        self.watchdog.path().display().to_string()
     }
 
     fn check_writable(&self) -> Result<()> {
-        self.run("", |root, _| Ok(Filesystem::require_lasting(root))).wait()?
+        self.watchdog.run(Filesystem::require_lasting)?
     }
 
     fn create(&self, key: &str, content: Bytes, locked_until_unix_s: Option<u64>) -> Pending<bool> {
@@ -116,7 +110,7 @@ impl Store for Directory {
         let (is_pack, is_header): (bool, bool) = (key.starts_with("packs/"), key == HEADER);
         let may_free: bool = is_below(key, &["generations/", "backups/", "receipts/", "deleted/"]);
         let is_first: bool = !self.has_written.swap(true, Ordering::Relaxed);
-        self.run(key, move |root, path| {
+        self.run(key, move |root, path, progress| {
             for folder in FOLDERS.iter().filter(|_| is_header) {
                 make_folder(root, &root.join(folder))?;
             }
@@ -127,11 +121,11 @@ impl Store for Directory {
             }
             let reserve: PathBuf = root.join(RESERVE);
             if is_pack && !reserve.exists() {
-                create(root, &reserve, &vec![u8::MAX; RESERVE_BYTES])?;
+                create(root, &reserve, &vec![u8::MAX; RESERVE_BYTES], progress)?;
             }
-            match create(root, path, &content) {
+            match create(root, path, &content, progress) {
                 Err(error) if may_free && is_full(&error) && fs::remove_file(reserve).is_ok() => {
-                    create(root, path, &content)
+                    create(root, path, &content, progress)
                 }
                 created => created,
             }
@@ -139,7 +133,7 @@ impl Store for Directory {
     }
 
     fn read(&self, key: &str, span: Span) -> Pending<Option<Bytes>> {
-        self.run(key, move |_, path| {
+        self.run(key, move |_, path, progress| {
             let Some(mut file) = found(File::open(path))? else {
                 return Ok(None);
             };
@@ -149,28 +143,35 @@ impl Store for Directory {
                 .min(OBJECT_BYTES_MAX);
             let mut bytes: Vec<u8> = vec![0; length];
             file.seek(SeekFrom::Start(range.start))?;
-            file.read_exact(&mut bytes)?;
+            for piece in bytes.chunks_mut(PIECE_BYTES) {
+                file.read_exact(piece)?;
+                progress.note();
+            }
             Ok(Some(bytes.into()))
         })
     }
 
     fn list(&self, folder: &str, visit: &mut dyn FnMut(Object) -> Result<()>) -> Result<()> {
-        let path: PathBuf = self.root.join(folder);
-        let failed = |error: io::Error| explain(&self.root, &path, &error);
-        for entry in found(fs::read_dir(&path)).map_err(failed)?.into_iter().flatten() {
-            let entry: DirEntry = entry.map_err(failed)?;
-            let key = format!("{folder}{}", entry.file_name().to_string_lossy());
-            match found(fs::metadata(entry.path())).map_err(failed)? {
-                Some(_) if key == "lost+found" => {}
-                Some(known) if known.is_dir() => self.list(&format!("{key}/"), visit)?,
-                Some(known) => visit(Object {
-                    key,
-                    bytes: known.len(),
-                    written_unix_s: unix_s(known.modified().map_err(failed)?),
-                    is_archived: false,
-                })?,
-                None => {}
+        let opened: Pending<Option<ReadDir>> = self.run(folder, |_, path, _| found(fs::read_dir(path)));
+        let mut rest: Option<ReadDir> = opened.wait()?;
+        while let Some(entries) = rest {
+            let page: Page = self
+                .run(folder, move |_, _, progress| read_page(entries, progress))
+                .wait()?;
+            for (name, known) in page.entries {
+                let key = format!("{folder}{name}");
+                match known {
+                    _ if key == "lost+found" => {}
+                    Entry::Folder => self.list(&format!("{key}/"), visit)?,
+                    Entry::File { bytes, written_unix_s } => visit(Object {
+                        key,
+                        bytes,
+                        written_unix_s,
+                        is_archived: false,
+                    })?,
+                }
             }
+            rest = page.rest;
         }
         Ok(())
     }
@@ -178,7 +179,7 @@ impl Store for Directory {
     fn delete(&self, key: &str) -> Pending<()> {
         // Only a session's own folders are removed when empty: another worker may be about to write to the others.
         let is_of_session: bool = is_below(key, &["packs/", "layers/", "sightings/"]);
-        self.run(key, move |root, path| {
+        self.run(key, move |root, path, _| {
             let folder: &Path = path.parent().unwrap_or(root);
             found(fs::remove_file(path))?;
             found(flush(folder))?;
@@ -195,40 +196,97 @@ impl Store for Directory {
     }
 }
 
+fn remove_stale(root: &Path, progress: &Progress) {
+    let is_stale = |entry: &DirEntry| {
+        entry
+            .metadata()
+            .and_then(|known| known.modified())
+            .is_ok_and(|time| unix_s(time) + INCOMING_AGE_MAX_S < now_unix_s())
+    };
+    for entry in fs::read_dir(root.join(INCOMING)).into_iter().flatten().flatten() {
+        if is_stale(&entry) {
+            // Without write permission, the file is left to the next writer.
+            let _ = fs::remove_file(entry.path());
+        }
+        progress.note();
+    }
+}
+
+enum Entry {
+    Folder,
+    File { bytes: u64, written_unix_s: u64 },
+}
+
+/// Some entries of a folder with their names, and the folder if it may have more.
+struct Page {
+    entries: Vec<(String, Entry)>,
+    rest: Option<ReadDir>,
+}
+
+fn read_page(mut folder: ReadDir, progress: &Progress) -> io::Result<Page> {
+    let mut entries: Vec<(String, Entry)> = Vec::new();
+    while entries.len() < PAGE {
+        let Some(entry) = folder.next().transpose()? else {
+            return Ok(Page { entries, rest: None });
+        };
+        let name: String = entry.file_name().to_string_lossy().into_owned();
+        match found(fs::metadata(entry.path()))? {
+            Some(known) if known.is_dir() => entries.push((name, Entry::Folder)),
+            Some(known) => {
+                let (bytes, written_unix_s): (u64, u64) = (known.len(), unix_s(known.modified()?));
+                entries.push((name, Entry::File { bytes, written_unix_s }));
+            }
+            None => {}
+        }
+        progress.note();
+    }
+    Ok(Page {
+        entries,
+        rest: Some(folder),
+    })
+}
+
 fn is_below(key: &str, folders: &[&str]) -> bool {
     folders.iter().any(|folder| key.starts_with(folder))
 }
 
-fn create(root: &Path, path: &Path, content: &[u8]) -> io::Result<bool> {
+fn create(root: &Path, path: &Path, content: &[u8], progress: &Progress) -> io::Result<bool> {
     if cfg!(windows) {
         return Err(io::Error::other(
             "Windows cannot flush a directory: back up to a bucket, or from another system",
         ));
     }
     for _ in 1..WRITES_MAX {
-        if let Some(is_new) = found(create_once(root, path, content))? {
+        if let Some(is_new) = found(create_once(root, path, content, progress))? {
             return Ok(is_new);
         }
     }
-    create_once(root, path, content)
+    create_once(root, path, content, progress)
 }
 
-fn create_once(root: &Path, path: &Path, content: &[u8]) -> io::Result<bool> {
+fn create_once(root: &Path, path: &Path, content: &[u8], progress: &Progress) -> io::Result<bool> {
     let temporary: PathBuf = root
         .join(INCOMING)
         .join(Id(random().map_err(io::Error::other)?).to_string());
-    let created: io::Result<bool> = write_and_link(root, &temporary, path, content);
+    let created: io::Result<bool> = write_and_link(root, &temporary, path, content, progress);
     // A leftover temporary file is removed when the directory is next opened.
     let _ = fs::remove_file(temporary);
     created
 }
 
-fn write_and_link(root: &Path, temporary: &Path, path: &Path, content: &[u8]) -> io::Result<bool> {
+fn write_and_link(root: &Path, temporary: &Path, path: &Path, content: &[u8], progress: &Progress) -> io::Result<bool> {
     make_parents(root, temporary)?;
     let mut file = File::create_new(temporary)?;
     modes::adopt(root, &file);
-    file.write_all(content)?;
+    for (number, piece) in content.chunks(PIECE_BYTES).enumerate() {
+        if number > 0 {
+            file.sync_data()?;
+        }
+        progress.note();
+        file.write_all(piece)?;
+    }
     file.sync_all()?;
+    progress.note();
     make_parents(root, path)?;
     let is_new: bool = made(fs::hard_link(temporary, path))?;
     // Flush every ancestor folder: another process may have created one without flushing it yet.
@@ -298,4 +356,27 @@ fn explain(root: &Path, path: &Path, error: &io::Error) -> Error {
             path.display()
         ),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_of_several_pieces_and_folders_of_several_pages_are_complete() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Directory::open(root.path(), Duration::from_secs(3600)).unwrap();
+        let content: Bytes = [1, 2, 3].repeat(PIECE_BYTES / 2).into();
+        assert_eq!(store.create("a/long", content.clone(), None).wait(), Ok(true));
+        assert!(store.read("a/long", Span::Whole).wait() == Ok(Some(content)));
+        for number in 0..PAGE {
+            fs::write(root.path().join(format!("a/{number}")), "").unwrap();
+        }
+        let mut keys = std::collections::BTreeSet::new();
+        let listed = store.list("", &mut |object| {
+            assert!(keys.insert(object.key));
+            Ok(())
+        });
+        assert_eq!((listed, keys.len()), (Ok(()), PAGE + 1));
+    }
 }

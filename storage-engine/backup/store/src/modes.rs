@@ -75,8 +75,7 @@ mod tests {
     use crate::Directory;
 
     fn write(root: &Path) {
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let store = Directory::new(root.to_owned(), runtime.handle().clone());
+        let store = Directory::open(root, std::time::Duration::MAX).unwrap();
         assert!(store.create("receipts/data/one", "x".into(), None).wait().unwrap());
     }
 

@@ -165,8 +165,8 @@ mod tests {
 
     #[test]
     fn backups_without_a_header_are_not_taken_for_a_strangers_files() {
-        let (folder, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
-        let store = Directory::new(folder.path().to_owned(), runtime.handle().clone());
+        let folder = tempfile::tempdir().unwrap();
+        let store = Directory::open(folder.path(), std::time::Duration::MAX).unwrap();
         let pack = format!("packs/{}/0", Id::default());
         for (key, advice) in [("packs/list", "name an empty"), (&pack, "complete recovery key file")] {
             std::fs::create_dir_all(folder.path().join(key).parent().unwrap()).unwrap();
@@ -178,8 +178,8 @@ mod tests {
 
     #[test]
     fn a_directory_passes_and_a_store_without_conditions_does_not() {
-        let (folder, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
-        let store = Directory::new(folder.path().to_owned(), runtime.handle().clone());
+        let folder = tempfile::tempdir().unwrap();
+        let store = Directory::open(folder.path(), std::time::Duration::MAX).unwrap();
         assert_eq!((probe(&store), contents(&store)), (Ok(()), Ok(Contents::Empty)));
         let careless = Careless(store);
         assert!(

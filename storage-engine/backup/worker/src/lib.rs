@@ -34,7 +34,7 @@ pub use adding::{Added, KeyKeeper};
 pub use cairn_backup_core::collect::Collected;
 pub use cairn_backup_core::format::{BackupId, Figures, Lost, Manifest, Origin, RecoveryKey, check_name};
 pub use cairn_backup_core::{Candidate, Error, Filter, Listed, Matches, Pin, Repository, Result};
-pub use cairn_backup_store::{Bucket, Credentials, Filesystem, Identity, Provider, now_unix_s};
+pub use cairn_backup_store::{Bucket, Credentials, Filesystem, Identity, Provider, Watchdog, now_unix_s};
 pub use cluster::{Cluster, Progress};
 pub use create::{AroundCut, Made, Order};
 pub use path::BackupPath;

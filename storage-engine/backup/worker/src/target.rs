@@ -10,7 +10,7 @@ use std::{fmt, fs};
 use cairn_backup_core::collect::{Collected, Collection};
 use cairn_backup_core::format::{Id, RepositoryKey, check_name};
 use cairn_backup_core::{Error, IdleCheck, Repository, Result, Store};
-use cairn_backup_store::{Bucket, BucketStore, Credentials, Directory, Filesystem, Unproven, random};
+use cairn_backup_store::{Bucket, BucketStore, Credentials, Directory, Filesystem, Unproven, Watchdog, random};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
@@ -46,7 +46,7 @@ impl Location {
                 timeout,
                 runtime.clone(),
             )?),
-            Self::Dir(path) => Arc::new(Directory::new(path.clone(), runtime.clone())),
+            Self::Dir(path) => Arc::new(Directory::open(path, timeout)?),
         })
     }
 
@@ -121,7 +121,10 @@ impl Target {
         let repository: Repository = self.open(runtime, timeout)?;
         repository.check_writable()?;
         match &self.location {
-            Location::Dir(path) if !self.allows_local_sleep && Filesystem::of(path) != Filesystem::Remote => {
+            Location::Dir(path)
+                if !self.allows_local_sleep
+                    && Watchdog::new(path, timeout).run(Filesystem::of)? != Filesystem::Remote =>
+            {
                 Err(Error::Locked(format!(
                     "{} is not on a file server, so the loss of one disk could destroy a volume that sleeps there: use a bucket or NFS, or add the target again with --allow-local-sleep (allowLocalSleep in a BackupTarget)",
                     path.display()
