@@ -1,5 +1,9 @@
 //! Finding the meta group's leader: serving a request here if this engine leads, else passing it on.
+//!
+//! A request is sent again when its leader dies, stops or is cut off, and that leader may have applied it. So everything that
+//! [`on_leader`] serves must be safe to repeat.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,6 +12,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::reason::Reason;
 use cairn_catalogue::{Catalogue, Refusal};
+use cairn_client::is_broken;
 use futures::FutureExt as _;
 use tokio::time::Instant;
 use tonic::codegen::http::HeaderMap;
@@ -94,11 +99,6 @@ pub fn look_elsewhere(status: &Status) -> bool {
     status.metadata().contains_key(NO_LEADER) || is_broken(status) || status.code() == Code::Cancelled
 }
 
-/// Whether the connection has failed: only then has a status a source. If it broke during the call, the code is `UNKNOWN`.
-fn is_broken(status: &Status) -> bool {
-    matches!(status.code(), Code::Unavailable | Code::Unknown) && std::error::Error::source(status).is_some()
-}
-
 /// Turns a forwarded call's connection failure into `UNAVAILABLE`. The client would take `UNKNOWN` for a refusal, since
 /// the error's source does not reach it.
 pub(crate) fn relayed(status: Status) -> Status {
@@ -146,6 +146,7 @@ where
                         }
                     },
                     _ = leader.changed() => break,
+                    () = Box::pin(superseded(engine, &address)), if !engine.meta.counts() => break,
                     status = &mut lost, if hops == 0 => return Err(status),
                 }
             }
@@ -157,6 +158,25 @@ where
         tokio::select! {
             () = tokio::time::sleep(PAUSE) => {}
             status = &mut lost => return Err(status),
+        }
+    }
+}
+
+/// For an engine outside the meta group, which Raft tells of no election: ends when the engine at `address` answers no
+/// probe, and another one reaches a leader elsewhere. A leader that is merely slow keeps its request.
+async fn superseded(engine: &Arc<Engine>, address: &str) {
+    loop {
+        tokio::time::sleep(PROBE_TIMEOUT).await;
+        if probe(Arc::clone(engine), address.to_owned()).await.is_ok() {
+            continue;
+        }
+        for other in leader_candidates(engine) {
+            if other != address
+                && within(FRESH_TIMEOUT, fetch(engine, &other, 1)).await.is_ok()
+                && engine.meta.guide() != address
+            {
+                return;
+            }
         }
     }
 }
@@ -236,7 +256,9 @@ fn leader_candidates(engine: &Engine) -> Vec<String> {
     let addresses = members
         .map(|node| node.control_address.clone())
         .chain(engine.hints.addresses());
-    let mut addresses: Vec<String> = addresses.collect();
+    // Each mention of an engine that has stopped would cost a timeout.
+    let mut seen: BTreeSet<String> = BTreeSet::new();
+    let mut addresses: Vec<String> = addresses.filter(|address| seen.insert(address.clone())).collect();
     let guide = engine.meta.guide();
     addresses.sort_by_key(|address| *address != guide);
     addresses
@@ -469,6 +491,10 @@ mod tests {
         assert_eq!(broken.code(), Code::Unknown);
         assert!(look_elsewhere(&broken));
         assert_eq!(relayed(broken).code(), Code::Unavailable);
+        let mut shut_down: Status = Status::internal("h2 protocol error");
+        assert!(!look_elsewhere(&shut_down));
+        shut_down.set_source(Arc::new(std::io::Error::other("the leader is stopping")));
+        assert!(look_elsewhere(&shut_down));
         let answer: Status = Status::unknown("the leader's own answer");
         assert!(!look_elsewhere(&answer));
         assert_eq!(relayed(answer).code(), Code::Unknown);
