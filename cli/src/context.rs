@@ -147,6 +147,14 @@ impl Context {
         Ok(all.await?.volumes)
     }
 
+    /// The volume, if an engine answers without retries. It is read before a change, to recognise the change afterwards
+    /// if its reply is lost and the repeated request is refused.
+    pub(crate) async fn volume_before(&self, name: &str) -> Option<control::Volume> {
+        let request = control::GetVolumeRequest { name: name.to_owned() };
+        let get = async |client: &mut Client| client.get_volume(request.clone()).await;
+        self.engines.glance(get).await.map(Response::into_inner)
+    }
+
     pub(crate) async fn volume(&self, name: &str) -> Result<control::Volume, CliError> {
         let request = control::GetVolumeRequest { name: name.to_owned() };
         let doing: String = format!("cannot show volume '{name}'");

@@ -6,7 +6,7 @@ use cairn_api::status::VolumeHealth;
 use super::wait;
 use crate::args::MoveArgs;
 use crate::context::{Context, list_volumes_remedy};
-use crate::error::CliError;
+use crate::error::{CliError, Kind};
 use crate::views::ExplanationView;
 
 /// `cairn volume move`.
@@ -21,9 +21,21 @@ pub(crate) async fn request(context: &Context, args: &MoveArgs) -> Result<(), Cl
         ..Default::default()
     };
     let doing = format!("cannot move volume '{name}'");
-    let mut volume: control::Volume = context
-        .call(&doing, async |client| client.move_volume(request.clone()).await)
-        .await?;
+    let is_on_source = |volume: &control::Volume| {
+        let mut replicas = volume.replicas.iter();
+        replicas.any(|own| own.node == request.from_node || own.node_id == request.from_node)
+    };
+    let is_to_anywhere: bool = args.from.is_some() && args.to.is_none();
+    let was_on_source: bool = is_to_anywhere && context.volume_before(name).await.as_ref().is_some_and(is_on_source);
+    let asked = context.call(&doing, async |client| client.move_volume(request.clone()).await);
+    let mut volume: control::Volume = match asked.await {
+        // The reply to an earlier attempt was lost, and its move has ended since.
+        Err(error) if was_on_source && error.kind != Kind::Unavailable => {
+            let after: Option<control::Volume> = context.volume(name).await.ok();
+            after.filter(|after| !is_on_source(after)).ok_or(error)?
+        }
+        answer => answer?,
+    };
     if !args.no_wait {
         let awaited: Option<u64> = volume
             .joining

@@ -33,16 +33,21 @@ pub(crate) async fn replace(context: &Context, args: &ReplaceArgs) -> Result<(),
         new_disk_id: new,
         force: args.force,
     };
+    let running: Option<control::Replacement> = match args.cancel {
+        true => get(context, &old).await.ok(),
+        false => None,
+    };
     let begun = context
         .call(&format!("cannot replace disk {old}"), async |client| {
             client.replace_disk(request.clone()).await
         })
         .await
-        .map_err(|error| match error.kind {
+        .or_else(|error| match error.kind {
+            // If it was running a moment ago, the reply to an earlier attempt was lost.
             Kind::Usage if args.cancel => {
-                CliError::new(Kind::NotFound, format!("disk {old} is not being replaced"), "")
+                running.ok_or_else(|| CliError::new(Kind::NotFound, format!("disk {old} is not being replaced"), ""))
             }
-            _ => error,
+            _ => Err(error),
         })?;
     if args.cancel {
         return context.output.show(&CancelledReplacementView {

@@ -170,7 +170,8 @@ pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Resu
         now: args.now,
         volume: volume.to_owned(),
         name: name.to_owned(),
-        snapshot_id: args.id.unwrap_or(0),
+        // A repeated request must not delete a snapshot that has taken the name meanwhile.
+        snapshot_id: args.id.or_else(|| seen_ids.map(|(_, id)| id)).unwrap_or(0),
     };
     let what = format!("cannot delete snapshot '{name}' of volume '{volume}'");
     let deleted = context.call(&what, async |client| client.delete_snapshot(request.clone()).await);

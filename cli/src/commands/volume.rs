@@ -255,7 +255,7 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
     if let Some(id) = args.id {
         crate::compat::check_id(name, context.volume(name).await?.volume_id, id)?;
     }
-    let seen_id: Option<u64> = present_id(context, name).await;
+    let seen_id: Option<u64> = context.volume_before(name).await.map(|volume| volume.volume_id);
     let mut of_backups: Vec<String> = match args.snapshots || args.keep_snapshots {
         true => Vec::new(),
         false => kept_for_backups(context, name).await,
@@ -274,7 +274,8 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         force: args.force,
         snapshots: args.snapshots || has_round,
         keep_snapshots: args.keep_snapshots || !of_backups.is_empty(),
-        volume_id: args.id.unwrap_or(0),
+        // A repeated request must not delete a volume that has taken the name meanwhile.
+        volume_id: args.id.or(seen_id).unwrap_or(0),
     };
     let ask = async |client: &mut Client| match args.bin {
         true => client.bin_volume(request.clone()).await,
@@ -314,13 +315,6 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         name: name.clone(),
         complete: !args.no_wait,
     })
-}
-
-/// The ID of the volume with this name, if an engine answers without retries.
-async fn present_id(context: &Context, name: &str) -> Option<u64> {
-    let request = control::GetVolumeRequest { name: name.to_owned() };
-    let get = async |client: &mut Client| client.get_volume(request.clone()).await;
-    Some(context.engines.glance(get).await?.get_ref().volume_id)
 }
 
 async fn delete_snapshots(context: &Context, name: &str, of_backups: Vec<String>) -> Result<(), CliError> {

@@ -12,6 +12,7 @@ mod directories;
 mod durable;
 mod election;
 mod failing_disk;
+mod failovers;
 mod faulty_disk;
 mod hung;
 mod isolated;

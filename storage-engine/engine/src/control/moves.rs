@@ -103,14 +103,14 @@ async fn to_node(
         Some(lookup::node(catalogue, to)?.id)
     };
     let is_planned = |node: NodeId| group.planned().any(|member| member.node == node);
-    // This is a retry: the move is under way or complete.
-    if !is_planned(old) && new.map_or(group.is_on(old), is_planned) {
-        return Ok(());
-    }
+    // The move is under way or complete, but its leader may have died before the second command.
+    let is_retry: bool = !is_planned(old) && new.map_or(group.is_on(old), is_planned);
     let turn: Turn<'_> = turn(engine).await?;
-    let command: Command =
-        admission::requested_move(&turn.catalogue, &turn.seen, group.id, old, new).map_err(rejected)?;
-    engine.meta.execute(&command).await?;
+    if !is_retry {
+        let command: Command =
+            admission::requested_move(&turn.catalogue, &turn.seen, group.id, old, new).map_err(rejected)?;
+        engine.meta.execute(&command).await?;
+    }
     let change = PolicyChange {
         home: Some(NodeId::NIL),
         ..PolicyChange::default()
