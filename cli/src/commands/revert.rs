@@ -182,6 +182,21 @@ async fn end_reservation(context: &Context, name: &str, record: &control::Revert
     context.show_volume(&volume).await
 }
 
+async fn is_last_cancelled(context: &Context, name: &str, doing: &str) -> Result<bool, CliError> {
+    let request = control::ListSnapshotsRequest {
+        volume: name.to_owned(),
+        name: String::new(),
+        without_space: true,
+    };
+    let listed = context.call(doing, async |client| client.list_snapshots(request.clone()).await);
+    let of_reverts = listed.await?.snapshots.into_iter().filter(|own| own.of_revert);
+    let Some(undo) = of_reverts.max_by_key(|own| own.snapshot_id) else {
+        return Ok(false);
+    };
+    let progress: Result<RevertProgress, CliError> = revert::progress(&context.engines, name, &undo.name).await;
+    Ok(progress.is_err_and(|error| error.kind == Kind::Conflict))
+}
+
 async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
     let volume: control::Volume = context.volume(name).await?;
     if let Some(record) = volume
@@ -194,12 +209,15 @@ async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
         name: name.to_owned(),
         recorded: false,
     };
-    context
-        .call(
-            &format!("cannot cancel the revert of volume '{name}'"),
-            async |client| client.cancel_revert(request.clone()).await,
-        )
-        .await?;
+    let doing: String = format!("cannot cancel the revert of volume '{name}'");
+    let asked = context.call(&doing, async |client| client.cancel_revert(request.clone()).await);
+    if let Err(error) = asked.await {
+        // The reply to an earlier attempt may have been lost, and its cancellation has ended since.
+        let was_running: bool = error.kind == Kind::Precondition && volume.attachment() == AttachedTo::Revert;
+        if !(was_running && is_last_cancelled(context, name, &doing).await?) {
+            return Err(error);
+        }
+    }
     remark("The revert is cancelled. Restoring the content that it began with.");
     let mut pauses = Pauses::start();
     loop {
