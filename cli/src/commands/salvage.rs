@@ -33,7 +33,20 @@ pub(crate) async fn volume(context: &Context, args: &VolumeSalvageArgs) -> Resul
         &plan,
         args.yes,
     )?;
-    let done: control::SalvageReply = ask(&context.engines.renewed(), plan.node, true).await?;
+    let before: Option<control::Volume> = context.renewed().volume_before(&args.name).await;
+    let done: control::SalvageReply = match ask(&context.engines.renewed(), plan.node.clone(), true).await {
+        // If the volume has been salvaged and needs nothing more, the reply to an earlier attempt was lost.
+        Err(error) if error.kind == Kind::Precondition => {
+            let after: control::Volume = context.renewed().volume(&args.name).await.map_err(|_| error.clone())?;
+            let is_salvaged: bool =
+                before.is_some_and(|before| before.generation < after.generation) && !after.leader.is_empty();
+            if !is_salvaged || ask(&context.engines.renewed(), String::new(), false).await.is_ok() {
+                return Err(error);
+            }
+            control::SalvageReply { done: true, ..plan }
+        }
+        answer => answer?,
+    };
     context.output.show(&SalvageView::new(Some(&args.name), done))
 }
 
