@@ -33,6 +33,9 @@ pub struct DeviceInfo {
 /// The longest payload of one request in bytes: NBD's customary 32 MiB.
 pub const REQUEST_BYTES_MAX: u32 = 32 << 20;
 
+/// A long write is cut only at multiples of this many bytes of the volume, so that no crash halves an aligned page.
+pub const CUT_BYTES: u64 = 1 << 20;
+
 /// The longest table of persistent reservations. It fits into the header of a log entry.
 pub const RESERVATIONS_BYTES_MAX: usize = 1264;
 
@@ -257,6 +260,13 @@ pub trait FrontendSession: Send {
     fn received(&mut self, bytes: &[u8]);
     /// The whole payload that was wanted has arrived.
     fn received_payload(&mut self, payload: Bytes);
+    /// The driver has no memory for the whole payload. A session whose payloads can be longer than [`CUT_BYTES`] then
+    /// wants only a first piece of about that length, and passes it to the device as a write of its own.
+    fn cut_payload(&mut self) {}
+    /// The missing bytes of a payload that the session gathers from protocol bytes in memory of its own, as under TLS.
+    fn gathers(&self) -> Option<usize> {
+        None
+    }
     /// The peer closed its side.
     fn received_end(&mut self);
     /// Whether the peer announced its disconnection, and so may still wait for replies although it has closed its side.
