@@ -115,6 +115,12 @@ impl Protocol {
         self.settle(result);
     }
 
+    pub(crate) fn cut_payload(&mut self) {
+        if let Phase::Transmission(transmission) = &mut self.phase {
+            transmission.cut_payload();
+        }
+    }
+
     pub(crate) fn received_end(&mut self) {
         let inside = match &self.phase {
             Phase::Negotiation(negotiation) => negotiation.is_inside_message(),

@@ -169,6 +169,17 @@ impl FrontendSession for Session {
         }
     }
 
+    fn cut_payload(&mut self) {
+        self.protocol.cut_payload();
+    }
+
+    fn gathers(&self) -> Option<usize> {
+        match self.tls.as_ref().map(|_| self.protocol.want()) {
+            Some(Want::Payload { length, .. }) => Some(length),
+            _ => None,
+        }
+    }
+
     fn received_end(&mut self) {
         self.protocol.received_end();
     }

@@ -9,7 +9,6 @@ use rustls::pki_types::CertificateDer;
 
 use super::TlsServer;
 use crate::CloseReason;
-use crate::align::AlignedBuffer;
 use crate::protocol::Protocol;
 
 /// Output is encrypted in groups of at most this many pieces, which then share records.
@@ -20,8 +19,6 @@ pub(crate) struct TlsChannel {
     connection: ServerConnection,
     /// Ciphertext that waits until the protocol accepts more input. It is never more than one socket read.
     raw: Vec<u8>,
-    /// A write's payload of which a part has arrived.
-    payload: Option<AlignedBuffer>,
     failed: bool,
     close_sent: bool,
 }
@@ -34,7 +31,6 @@ impl TlsChannel {
         Ok(Self {
             connection,
             raw: Vec::new(),
-            payload: None,
             failed: false,
             close_sent: false,
         })
@@ -106,21 +102,14 @@ impl TlsChannel {
             }
             let taken = match want {
                 Want::Nothing => return false,
-                Want::Bytes(count) => {
+                Want::Bytes(count) | Want::Payload { length: count, .. } => {
                     let mut bytes = &available[..count.min(available.len())];
                     let offered = bytes.len();
                     protocol.received(&mut bytes);
                     offered - bytes.len()
                 }
-                Want::Payload { length, .. } => {
-                    let payload = self.payload.get_or_insert_with(|| AlignedBuffer::new(length));
-                    payload.fill(available)
-                }
             };
             reader.consume(taken);
-            if let Some(payload) = self.payload.take_if(|payload| payload.missing() == 0) {
-                protocol.received_payload(payload.into_bytes());
-            }
         }
     }
 

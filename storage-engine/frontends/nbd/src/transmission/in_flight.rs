@@ -24,6 +24,18 @@ impl InFlight {
         self.request.flags & flag != 0
     }
 
+    /// The same write for another range.
+    pub(super) const fn with_range(&self, offset: u64, length: u64) -> Self {
+        Self {
+            request: Request {
+                offset,
+                length,
+                ..self.request
+            },
+            effect_bytes: length,
+        }
+    }
+
     /// Whether a read must be answered with one content chunk.
     pub(crate) const fn is_unfragmented(&self) -> bool {
         self.has(command_flag::DF)

@@ -5,14 +5,16 @@
 //! assigns. Replies ([`reply`]) are sent in the order of completion. The client's cookie is only echoed, so a client
 //! that reuses one cannot confuse the server.
 
+mod cuts;
 mod error;
 mod in_flight;
 mod reply;
 mod validate;
 
 use bytes::{Bytes, BytesMut};
-use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, Tag, Want};
+use cairn_api::block::{BlockError, BlockOp, BlockReply, CUT_BYTES, DeviceInfo, Tag, Want};
 
+use self::cuts::Cuts;
 use self::in_flight::{InFlight, Slots};
 use self::validate::{Refusal, RequestStep, Terms};
 use crate::CloseReason;
@@ -64,6 +66,7 @@ pub(crate) struct Transmission {
     /// The number of requests since the last write, which decides whether headers are read in batches.
     run_without_payload: u32,
     in_flight: Slots,
+    cuts: Cuts,
     /// Operations for the device that the driver has not taken yet.
     requests: Vec<(Tag, BlockOp)>,
     /// Whether a write was refused because of another writer. That is logged once for each connection.
@@ -88,6 +91,7 @@ impl Transmission {
             backlog: Vec::new(),
             run_without_payload: 0,
             in_flight: Slots::default(),
+            cuts: Cuts::default(),
             requests: Vec::new(),
             was_busy: false,
         }
@@ -131,7 +135,11 @@ impl Transmission {
                 let last = self.in_flight.len() + 1 >= self.limits.requests_max.into();
                 Want::Payload {
                     length,
-                    then: if last { 0 } else { header_bytes },
+                    then: if last || self.cuts.rest_bytes() > 0 {
+                        0
+                    } else {
+                        header_bytes
+                    },
                 }
             }
             Receiving::Discard { remaining, .. } => Want::Bytes(
@@ -255,10 +263,31 @@ impl Transmission {
         }
     }
 
-    fn start(&mut self, work: InFlight, payload: Bytes) {
+    fn start(&mut self, work: InFlight, payload: Bytes) -> Tag {
         let op = work.operation(payload);
         let tag = self.in_flight.insert(work);
         self.requests.push((tag, op));
+        tag
+    }
+
+    /// Ends the payload that is being received at the next multiple of [`CUT_BYTES`] of the export. Its rest follows
+    /// as another payload.
+    pub(crate) fn cut_payload(&mut self) {
+        let Receiving::Payload { write, head } = &mut self.receiving else {
+            return;
+        };
+        let offset: u64 = write.request.offset;
+        let arrived: u64 = head.as_ref().map_or(0, |head| head.arrived().len() as u64);
+        let bytes: u64 = (offset + arrived + 1).next_multiple_of(CUT_BYTES) - offset;
+        if bytes >= write.effect_bytes {
+            return;
+        }
+        self.cuts.cut(write, bytes);
+        if let Some(head) = head {
+            let mut shorter = AlignedBuffer::new(write.payload_length());
+            shorter.fill(head.arrived());
+            *head = shorter;
+        }
     }
 
     /// Takes the rest of a write's payload, which is empty if all of it arrived with the header. Fails if no payload of
@@ -282,7 +311,10 @@ impl Transmission {
         if payload.len() != write.payload_length() {
             return driver;
         }
-        self.start(write, payload);
+        let tag: Tag = self.start(write, payload);
+        if let Some(rest) = self.cuts.started(&write, tag) {
+            self.admit(rest);
+        }
         Ok(())
     }
 
@@ -314,7 +346,9 @@ impl Transmission {
                 "a request is refused because the volume is attached to another client: if that is gone, run `cairn volume detach`"
             );
         }
-        reply::completed(output, self.dialect(), &work, result);
+        if let Some((work, result)) = self.cuts.completed(tag, work, result) {
+            reply::completed(output, self.dialect(), &work, result);
+        }
         match std::mem::replace(&mut self.receiving, Receiving::Header) {
             Receiving::Held(held) if self.in_flight.has_capacity(&self.limits, held.cost()) => {
                 self.admit(held);
@@ -336,7 +370,8 @@ impl Transmission {
             Receiving::Header => Some(self.partial[..self.partial_bytes].to_vec()),
             Receiving::Payload { write, head } => {
                 let mut bytes = BytesMut::new();
-                write.request.encode(self.dialect(), &mut bytes);
+                let rest: InFlight = self.cuts.remainder(write, self.dialect() == Dialect::Extended)?;
+                rest.request.encode(self.dialect(), &mut bytes);
                 bytes.extend_from_slice(head.as_ref().map_or(&[], AlignedBuffer::arrived));
                 Some(bytes.into())
             }

@@ -8,6 +8,7 @@
 )]
 
 mod common;
+mod cuts;
 mod negotiation;
 mod properties;
 mod real_clients;
