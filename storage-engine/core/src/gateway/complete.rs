@@ -9,7 +9,7 @@ use super::cipher::Seal;
 use super::plan;
 use super::{Client, Gateway, Operation};
 use crate::disk::DiskContext;
-use crate::event::{Base, CommandError, CommandReply, Decryption, Effect};
+use crate::event::{CommandError, CommandReply, Decryption, Effect};
 use crate::mutation::mutated;
 
 /// The shortest read that may be decrypted on another thread. Waking one costs as much as decrypting some tens of KiB.
@@ -25,7 +25,7 @@ impl Gateway {
                     self.note_hint(context, sent.to, leader);
                 }
             }
-            GatewayResult::Retry if self.is_read_for_nobody(part) => {
+            GatewayResult::Retry if self.is_for_nobody(part) => {
                 self.end_part(context, part, GatewayResult::Failed(BlockError::ShuttingDown));
             }
             GatewayResult::Retry => {
@@ -67,17 +67,6 @@ impl Gateway {
         let part = self.parts.get(part);
         let operation = part.and_then(|part| self.operations.get(part.operation));
         operation.is_some_and(|operation| operation.snapshot.is_some())
-    }
-
-    /// Whether a part is a disconnected client's read of a volume that is being restored. A kernel that waits for a
-    /// block of the backup reconnects every few seconds, and abandons its reads.
-    fn is_read_for_nobody(&self, part: u64) -> bool {
-        let operation: Option<&Operation> = self
-            .parts
-            .get(part)
-            .and_then(|part| self.operations.get(part.operation));
-        self.spec.base.is_some_and(Base::is_backup)
-            && matches!(operation, Some(Operation { op: BlockOp::Read { .. }, client: Client::Device(device, _), .. }) if !self.devices.contains_key(device))
     }
 
     fn send_again(&mut self, part: u64) {

@@ -18,7 +18,7 @@
 //! - A `Retry` reply means that the leader never proposed the part. It is resent with the same epoch.
 //! - When a frontend disconnects, the gateway completes its writes under the attachment that they were sent with, or not at all. Writes
 //!   that still wait for a first attachment are abandoned ([`Gateway::close`]), because that could be granted after another node has
-//!   attached, written and detached.
+//!   attached, written and detached. [`departure`] says which other requests are dropped.
 //!
 //! # QoS limits
 //! A volume's limits ([`qos`]) delay requests before they start, so a waiting request has no locks. Background reads
@@ -36,6 +36,7 @@ mod background;
 mod cipher;
 mod complete;
 mod connection;
+mod departure;
 mod direct;
 mod inquiry;
 mod plan;
@@ -163,6 +164,8 @@ struct Part {
     /// Whether this is the read of a read-modify-write, which is valid only while nobody else can write.
     is_edge: bool,
     sent: Option<SentRequest>,
+    /// Whether the part has ever been sent, so that a copy of it may exist.
+    was_sent: bool,
     /// If the leader has told the part to retry: when it first did, and when the next attempt is due.
     backoff: Option<(Timestamp, Timestamp)>,
 }
@@ -289,18 +292,20 @@ impl Gateway {
         }
     }
 
-    /// Closes a frontend's device. Its operations continue, so that their locks are released in order. Only writes that
-    /// still wait for a first attachment fail: the volume must not be attached for a client that is gone.
+    /// Closes a frontend's device. What it has sent to the leader continues, so that its locks are released in order.
+    /// Writes that still wait for a first attachment fail: the volume must not be attached for a client that is gone.
     pub(crate) fn close(&mut self, context: &mut DiskContext, device: DeviceId) {
         self.devices.remove(&device);
         self.limiter.forget(device);
         self.takeover.forget(device);
         self.inquiries.forget(device);
         self.deferred.retain(|held| held.device != device);
-        if !self.attachment.was_granted() && !mutated!(context.seeded, WritesOutliveClient) {
-            let is_left = |operation: &Operation| matches!(operation.client, Client::Device(of, _) if of == device);
-            self.fail_writes_of(context, &BlockError::ShuttingDown, is_left);
-            self.pump(context);
+        if !mutated!(context.seeded, WritesOutliveClient) {
+            if !self.attachment.was_granted() {
+                self.fail_writes_of(context, &BlockError::ShuttingDown, |operation| operation.is_of(device));
+                self.pump(context);
+            }
+            self.drop_unsent(context, device);
         }
         self.resume_deferred(context);
         self.detach_if_unused(context);
@@ -612,6 +617,7 @@ impl Gateway {
                     piece,
                     is_edge,
                     sent: None,
+                    was_sent: false,
                     backoff: None,
                 },
             );

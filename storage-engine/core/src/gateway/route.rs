@@ -100,7 +100,7 @@ impl Gateway {
             self.unsent.remove(part);
             self.requests.insert(sent.request, part, payload);
             if let Some(state) = self.parts.get_mut(part) {
-                state.sent = Some(sent);
+                (state.sent, state.was_sent) = (Some(sent), true);
             }
         }
     }
