@@ -25,7 +25,7 @@ use crate::disk::space::anchors::Anchors;
 use crate::disk::space::status::Teller;
 use crate::disk::{DiskContext, Origin};
 use crate::event::{
-    CommandError, CommandId, CommandReply, DiskFault, Effect, Event, IoId, RecoverySummary, Report, Stage,
+    CommandError, CommandId, CommandReply, DeviceId, DiskFault, Effect, Event, IoId, RecoverySummary, Report, Stage,
 };
 use crate::gateway::Gateway;
 use crate::group::{Group, Location};
@@ -67,7 +67,7 @@ struct Running {
     reviews: ticks::Reviews,
     gateways: BTreeMap<GroupId, Gateway>,
     /// The volume that each open device belongs to.
-    devices: BTreeMap<crate::event::DeviceId, GroupId>,
+    devices: BTreeMap<DeviceId, GroupId>,
     dirty: dirty::Dirty,
     /// The submission time of each log frame in flight.
     writing: BTreeMap<IoId, Timestamp>,
@@ -296,6 +296,18 @@ impl Core {
     /// Whether any gateway of this core has clients, or has not finished detaching its volume.
     pub fn holds_volumes(&self) -> bool {
         matches!(&self.phase, Phase::Running(running) if running.gateways.values().any(|gateway| !gateway.is_idle()))
+    }
+
+    /// The payload that the writes of a device keep in memory. Some outlive the device, because they may have been
+    /// proposed.
+    pub fn write_bytes_of(&self, group: GroupId, device: DeviceId) -> u64 {
+        let Phase::Running(running) = &self.phase else {
+            return 0;
+        };
+        running
+            .gateways
+            .get(&group)
+            .map_or(0, |gateway| gateway.write_bytes_of(device))
     }
 
     /// Prepares for shutdown, after all connections to clients and peers are closed: the core starts no more writes for
