@@ -1,14 +1,16 @@
 //! The pool of page-aligned buffers for disks and sockets: one mapped arena per thread, registered with the ring where allowed.
 //!
 //! A [`PooledBuf`] is filled by the kernel, becomes `Bytes`, and returns to the pool when its last clone is dropped, on any thread.
-//! When the arena is exhausted, page-aligned heap memory is used up to a limit, beyond which frontends and peers must wait. Frontends
-//! are refused first, so that replication from peers can always drain. The core bounds its own use and is never refused.
+//! When the arena is exhausted, page-aligned heap memory is used. The *budget* is twice the arena. Nobody is refused because of what
+//! a blocked volume or a stalled client holds:
 //!
-//! One payload may be larger than the frontends' whole share. What it has beyond that is added to the peers' limit: it is freed only
-//! after their acknowledgements have been received.
+//! - Clients' requests are limited by their volumes' [shares](crate::shares), which may exceed the budget. The pool refuses a frontend
+//!   only while more than the budget is in use beside them: by peers, and by writes that are acknowledged and wait for this disk.
+//! - Peers have a reserve of their own, whatever else is in use, so that replication can always drain.
+//! - The core bounds its own use and is never refused.
 //!
-//! Read data waits for as long as its client takes, so it may keep only half of the frontends' share. Beyond that it is copied out, or a
-//! few slow readers would lock out all writes and Raft messages.
+//! Read data waits for as long as its client takes, and may keep a much larger buffer alive, also one of the peers. So it is copied out
+//! once half of the common part is in use, and the peers' reserve is larger by that much.
 //!
 //! Requests queued for a stalled disk may pin the whole budget. The budget doubles then, so that
 //! the thread can still serve its clients from other replicas. The core queues no more for a
@@ -32,19 +34,17 @@ use crate::wake::Waker;
 /// more.
 pub const PAGE_BYTES: usize = 4096;
 
-/// The part of the budget that frontends cannot take, as a divisor: a quarter is left to peers and disk reads.
+/// The part of the budget that volumes cannot borrow, as a divisor: a quarter is left to peers and disk reads.
 const RESERVE_DIVISOR: usize = 4;
 
 /// What a buffer is for, which decides how much of the memory budget it may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum BufferPurpose {
-    /// A frontend's payload: refused while only the reserve is left.
-    Frontend,
-    /// The payload of a frontend connection with little in flight. It may use half of the reserve, so that bulk writers
-    /// do not starve it.
-    LightFrontend,
-    /// A peer's payload: refused when the budget is used up.
-    Peer,
+    /// A frontend's payload, which its volume's share has admitted. `charged_bytes` is what all clients' requests hold.
+    Frontend { charged_bytes: u64 },
+    /// A peer's payload: refused when both the budget and the peers' reserve are used up. `charged_bytes` is what
+    /// clients' reads hold, which may be in peers' buffers.
+    Peer { charged_bytes: u64 },
     /// A buffer for the core, which bounds its own use of memory: never refused.
     Core,
 }
@@ -60,9 +60,8 @@ struct Shared {
     length: usize,
     buddy: Mutex<Buddy>,
     heap_bytes: AtomicUsize,
-    heap_bytes_max: usize,
-    /// The bytes by which oversized frontend payloads exceed the frontends' share. They are added to the peers' limit.
-    excess_bytes: AtomicUsize,
+    /// The bytes of the buffers that were allocated for peers.
+    peer_bytes: AtomicUsize,
     /// Set when an allocation was refused, so that the next freed buffer wakes the reactor's thread.
     starved: AtomicBool,
     /// Whether the disk is stalled, which doubles the budget.
@@ -78,8 +77,7 @@ unsafe impl Send for Shared {}
 unsafe impl Sync for Shared {}
 
 impl BufferPool {
-    /// Maps an arena of `length` bytes, rounded down to whole pages. As much heap memory again may be used when it is
-    /// full.
+    /// Maps an arena of `length` bytes, rounded down to whole pages.
     pub(crate) fn new(length: usize, waker: Arc<Waker>, counters: Arc<Counters>) -> nix::Result<Self> {
         let pages = u32::try_from(length / PAGE_BYTES).map_err(|_| nix::errno::Errno::EINVAL)?;
         let bytes = NonZeroUsize::new(pages as usize * PAGE_BYTES).ok_or(nix::errno::Errno::EINVAL)?;
@@ -102,8 +100,7 @@ impl BufferPool {
                 length: bytes.get(),
                 buddy: Mutex::new(Buddy::new(pages)),
                 heap_bytes: AtomicUsize::new(0),
-                heap_bytes_max: bytes.get(),
-                excess_bytes: AtomicUsize::new(0),
+                peer_bytes: AtomicUsize::new(0),
                 starved: AtomicBool::new(false),
                 is_stalled: AtomicBool::new(false),
                 waker,
@@ -141,18 +138,12 @@ impl BufferPool {
             }
             None => (self.shared.heap_pages(pages), Place::Heap),
         };
-        let budget: usize = self.shared.length + self.shared.heap_bytes_max;
-        let excess_bytes: usize = match purpose {
-            BufferPurpose::Frontend | BufferPurpose::LightFrontend => {
-                length.saturating_sub(budget - budget / RESERVE_DIVISOR)
-            }
-            BufferPurpose::Peer | BufferPurpose::Core => 0,
-        };
-        if excess_bytes > 0 {
-            self.shared.excess_bytes.fetch_add(excess_bytes, Ordering::Relaxed);
+        let is_for_peer: bool = matches!(purpose, BufferPurpose::Peer { .. });
+        if is_for_peer {
+            self.shared.peer_bytes.fetch_add(pages * PAGE_BYTES, Ordering::Relaxed);
         }
         Some(PooledBuf {
-            excess_bytes,
+            is_for_peer,
             pool: Arc::clone(&self.shared),
             memory,
             pages,
@@ -170,23 +161,35 @@ impl BufferPool {
 
     /// Whether another `length` bytes are within what `purpose` may use.
     fn allows(&self, length: usize, purpose: BufferPurpose) -> bool {
-        let budget = (self.shared.length + self.shared.heap_bytes_max)
-            << u8::from(self.shared.is_stalled.load(Ordering::Relaxed));
-        let limit = match purpose {
-            BufferPurpose::Core => return true,
-            BufferPurpose::Peer => budget + self.shared.excess_bytes.load(Ordering::Relaxed),
-            BufferPurpose::LightFrontend => budget - budget / RESERVE_DIVISOR / 2,
-            BufferPurpose::Frontend => budget - budget / RESERVE_DIVISOR,
-        };
-        let used = self.used_bytes();
-        // A payload larger than the limit is admitted when nothing else is in use, or it would wait for ever.
-        used == 0 || used + length <= limit
+        let doublings: u8 = u8::from(self.shared.is_stalled.load(Ordering::Relaxed));
+        let budget: usize = self.budget_bytes() << doublings;
+        match purpose {
+            BufferPurpose::Core => true,
+            BufferPurpose::Frontend { charged_bytes } => self.used_bytes() as u64 <= budget as u64 + charged_bytes,
+            BufferPurpose::Peer { charged_bytes } => {
+                let own: usize = self.shared.peer_bytes.load(Ordering::Relaxed);
+                let reserve: usize = (self.budget_bytes() - self.common_bytes() / 2) << doublings;
+                // A payload larger than the reserve is admitted alone, or it would wait for ever.
+                own == 0
+                    || (own + length) as u64 <= reserve as u64 + charged_bytes
+                    || self.used_bytes() + length <= budget
+            }
+        }
+    }
+
+    /// The arena, and as much heap memory again.
+    pub(crate) fn budget_bytes(&self) -> usize {
+        2 * self.shared.length
+    }
+
+    /// The part of the budget from which volumes borrow.
+    pub(crate) fn common_bytes(&self) -> usize {
+        self.budget_bytes() - self.budget_bytes() / RESERVE_DIVISOR
     }
 
     /// Whether memory is so short that read data must be copied out of the pool before it waits for a client.
     pub(crate) fn is_scarce(&self) -> bool {
-        let budget: usize = self.shared.length + self.shared.heap_bytes_max;
-        self.used_bytes() > (budget - budget / RESERVE_DIVISOR) / 2
+        self.used_bytes() > self.common_bytes() / 2
     }
 
     /// The bytes in use, in whole pages, of arena and heap together.
@@ -296,7 +299,7 @@ pub(crate) struct PooledBuf {
     memory: NonNull<u8>,
     pages: usize,
     length: usize,
-    excess_bytes: usize,
+    is_for_peer: bool,
     place: Place,
 }
 
@@ -330,8 +333,10 @@ impl AsRef<[u8]> for PooledBuf {
 
 impl Drop for PooledBuf {
     fn drop(&mut self) {
-        if self.excess_bytes > 0 {
-            self.pool.excess_bytes.fetch_sub(self.excess_bytes, Ordering::Relaxed);
+        if self.is_for_peer {
+            self.pool
+                .peer_bytes
+                .fetch_sub(self.pages * PAGE_BYTES, Ordering::Relaxed);
         }
         self.pool.give_back(self.memory, self.pages, self.place);
     }
@@ -340,6 +345,8 @@ impl Drop for PooledBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const PEER: BufferPurpose = BufferPurpose::Peer { charged_bytes: 0 };
 
     fn pool(bytes: usize) -> (BufferPool, Arc<Counters>, Arc<Waker>) {
         let counters = Arc::new(Counters::default());
@@ -352,17 +359,17 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_larger_than_the_budget_leaves_peers_their_reserve() {
+    fn peers_keep_their_reserve_whatever_clients_hold() {
         let (pool, ..) = pool(1 << 20);
-        let large: PooledBuf = pool.allocate(4 << 20, BufferPurpose::Frontend).unwrap();
-        let reserve: PooledBuf = pool.allocate(512 << 10, BufferPurpose::Peer).unwrap();
-        assert!(pool.allocate(1, BufferPurpose::Peer).is_none());
-        drop(large);
-        assert!(
-            pool.allocate(2 << 20, BufferPurpose::Peer).is_none(),
-            "the limit stays raised"
-        );
-        drop(reserve);
+        let _large = pool
+            .allocate(32 << 20, BufferPurpose::Frontend { charged_bytes: 0 })
+            .unwrap();
+        let peers: Vec<PooledBuf> = std::iter::from_fn(|| pool.allocate(65_536, PEER)).collect();
+        assert_eq!(peers.len(), 20, "five eighths of the budget");
+        let beside_reads = BufferPurpose::Peer { charged_bytes: 65_536 };
+        assert!(pool.allocate(65_536, beside_reads).is_some());
+        drop(peers);
+        assert!(pool.allocate(4 << 20, PEER).is_some(), "a long one passes alone");
     }
 
     #[test]
@@ -370,7 +377,7 @@ mod tests {
         let (pool, counters, _) = pool(1 << 20);
         let mut held = Vec::new();
         for length in [1, 4096, 4097, 300_000] {
-            let mut buffer = pool.allocate(length, BufferPurpose::Peer).unwrap();
+            let mut buffer = pool.allocate(length, PEER).unwrap();
             assert_eq!(buffer.as_mut_slice().as_ptr() as usize % PAGE_BYTES, 0);
             buffer.as_mut_slice().fill(7);
             held.push(buffer.into_bytes());
@@ -388,32 +395,18 @@ mod tests {
     }
 
     #[test]
-    fn frontends_wait_before_peers_and_the_core_never_does() {
+    fn frontends_wait_only_for_uncharged_memory_and_the_core_never_does() {
         let (pool, counters, waker) = pool(1 << 20);
-        let mut frontends = Vec::new();
-        while let Some(buffer) = pool.allocate(65_536, BufferPurpose::Frontend) {
-            frontends.push(buffer);
-        }
-        assert_eq!(frontends.len(), 24, "three quarters of arena and heap together");
+        let uncharged = BufferPurpose::Frontend { charged_bytes: 0 };
+        let frontends: Vec<PooledBuf> = std::iter::from_fn(|| pool.allocate(65_536, uncharged)).collect();
+        assert_eq!(frontends.len(), 33, "the budget, and the payload that exceeds it");
         assert!(counters.heap_bytes_used.load(Ordering::Relaxed) > 0);
-        let mut peers = Vec::new();
-        assert!(pool.allocate(65_536, BufferPurpose::LightFrontend).is_some());
-        while let Some(buffer) = pool.allocate(65_536, BufferPurpose::Peer) {
-            peers.push(buffer);
-        }
-        assert_eq!(peers.len(), 8);
+        let charged = BufferPurpose::Frontend { charged_bytes: 65_536 };
+        assert!(pool.allocate(65_536, charged).is_some());
         assert!(pool.allocate(65_536, BufferPurpose::Core).is_some());
         assert!(waker.is_signalled(), "a buffer that came back wakes those who wait");
-        drop((frontends, peers));
+        drop(frontends);
         assert_eq!(pool.used_bytes(), 0);
         assert_eq!(counters.heap_bytes_used.load(Ordering::Relaxed), 0);
-    }
-
-    #[test]
-    fn a_payload_larger_than_the_budget_passes_alone() {
-        let (pool, ..) = pool(1 << 20);
-        let large = pool.allocate(32 << 20, BufferPurpose::Frontend);
-        assert!(large.is_some());
-        assert!(pool.allocate(1, BufferPurpose::Frontend).is_none());
     }
 }

@@ -11,6 +11,7 @@ use nix::time::{ClockId, clock_gettime};
 
 use crate::buffers::BufferPool;
 use crate::counters::Counters;
+use crate::shares::Shares;
 use crate::uring::Ring;
 
 /// Identifies a connection, so that a late completion on a closed one is not mistaken for one on its successor.
@@ -38,6 +39,9 @@ pub(crate) enum Tag {
 pub(crate) struct Context {
     pub(crate) ring: Ring<Tag>,
     pub(crate) pool: BufferPool,
+    /// What each volume's clients hold for their writes, and for their reads.
+    pub(crate) writes: Shares,
+    pub(crate) reads: Shares,
     /// The time of this loop iteration, read after its completions were reaped.
     pub(crate) now: Timestamp,
     /// Events that have not been passed to the core yet.
@@ -51,7 +55,10 @@ pub(crate) struct Context {
 
 impl Context {
     pub(crate) fn new(ring: Ring<Tag>, pool: BufferPool, counters: Arc<Counters>) -> Self {
+        let (common_bytes, stalled_bytes_max): (u64, u64) = (pool.common_bytes() as u64, pool.budget_bytes() as u64);
         Self {
+            writes: Shares::new(common_bytes, stalled_bytes_max),
+            reads: Shares::new(common_bytes, stalled_bytes_max),
             ring,
             pool,
             now: clock(),

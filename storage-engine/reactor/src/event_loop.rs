@@ -187,6 +187,9 @@ impl<'a, M: Machine> EventLoop<'a, M> {
         if has_more_work || !self.context.events.is_empty() {
             self.feed();
         }
+        self.streams.sweep(&mut self.context, |group, device| {
+            self.machine.write_bytes_of(group, device)
+        });
         self.streams.flush(&mut self.context);
         self.links.flush(&mut self.context);
         self.inbounds.flush(&mut self.context);
@@ -249,10 +252,10 @@ impl<'a, M: Machine> EventLoop<'a, M> {
                 }
             }
             Effect::Read { io, offset, length } => self.disk.read(&mut self.context, io, offset, length),
-            Effect::DeviceReply { device, tag, result } => self.streams.reply(&self.context, device, tag, result),
+            Effect::DeviceReply { device, tag, result } => self.streams.reply(&mut self.context, device, tag, result),
             Effect::Decrypt { device, tag, read } => {
                 if let Some(result) = self.decryptors.decrypt(device, tag, read) {
-                    self.streams.reply(&self.context, device, tag, result);
+                    self.streams.reply(&mut self.context, device, tag, result);
                 }
             }
             Effect::CommandReply { id, result } => {
@@ -327,7 +330,9 @@ impl<'a, M: Machine> EventLoop<'a, M> {
                 Request::CloseStreamsOf { group, keeps_snapshots } => {
                     self.streams.close_group(&mut self.context, group, keeps_snapshots);
                 }
-                Request::Decrypted { device, tag, result } => self.streams.reply(&self.context, device, tag, result),
+                Request::Decrypted { device, tag, result } => {
+                    self.streams.reply(&mut self.context, device, tag, result)
+                }
                 Request::Discarded(io) => self.context.events.push(Event::Written { io, result: Ok(()) }),
                 Request::Stop => {
                     self.streams.start_draining(&mut self.context);

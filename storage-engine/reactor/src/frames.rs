@@ -96,7 +96,10 @@ impl Frames {
             return true;
         };
         if header.payload_len > 0 {
-            let Some(buffer) = context.pool.allocate(header.payload_len as usize, BufferPurpose::Peer) else {
+            let purpose = BufferPurpose::Peer {
+                charged_bytes: context.reads.held_bytes(),
+            };
+            let Some(buffer) = context.pool.allocate(header.payload_len as usize, purpose) else {
                 return false;
             };
             receiving.destinations.push(Destination::Pooled(buffer));

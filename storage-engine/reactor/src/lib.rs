@@ -32,6 +32,7 @@ mod operation;
 mod read_only;
 mod recognise;
 mod regions;
+mod shares;
 mod socket;
 mod streams;
 mod tls;

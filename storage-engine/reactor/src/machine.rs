@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use cairn_core::event::{Effect, Event};
+use cairn_api::ids::GroupId;
+use cairn_core::event::{DeviceId, Effect, Event};
 use cairn_core::memory::Memory;
 use cairn_core::time::Timestamp;
 
@@ -23,6 +24,10 @@ pub trait Machine: Send + 'static {
     /// Whether any volume is still attached for a client, or is being released. A stopping reactor waits for that to
     /// end.
     fn holds_volumes(&self) -> bool;
+    /// The payload that the writes of a closed device still keep in memory.
+    fn write_bytes_of(&self, _group: GroupId, _device: DeviceId) -> u64 {
+        0
+    }
     /// Prepares the disk for shutdown, and returns true when that is done. It is called in each loop iteration after
     /// all connections are closed.
     fn wind_down(&mut self, _now: Timestamp, _effects: &mut Vec<Effect>) -> bool {
@@ -57,6 +62,10 @@ impl Machine for cairn_core::Core {
 
     fn holds_volumes(&self) -> bool {
         Self::holds_volumes(self)
+    }
+
+    fn write_bytes_of(&self, group: GroupId, device: DeviceId) -> u64 {
+        Self::write_bytes_of(self, group, device)
     }
 
     fn wind_down(&mut self, now: Timestamp, effects: &mut Vec<Effect>) -> bool {

@@ -207,6 +207,8 @@ fn empty_message() -> libc::msghdr {
 pub(crate) struct Sending {
     pub(crate) file: Rc<RingFile>,
     pub(crate) gather: Gather,
+    /// Whether each short send completes the operation, so that a slow receiver can be told from a stopped one.
+    pub(crate) reports_progress: bool,
     message: libc::msghdr,
 }
 
@@ -215,6 +217,7 @@ impl Sending {
         Self {
             file,
             gather: Gather::new(buffers),
+            reports_progress: false,
             message: empty_message(),
         }
     }
@@ -247,7 +250,8 @@ impl Sending {
     fn entry(&mut self) -> squeue::Entry {
         self.set_iovecs();
         let message: *const libc::msghdr = &raw const self.message;
-        let flags = (libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32;
+        let waits: libc::c_int = if self.reports_progress { 0 } else { libc::MSG_WAITALL };
+        let flags = (libc::MSG_NOSIGNAL | waits) as u32;
         on_file!(self.file, |fd| opcode::SendMsg::new(fd, message).flags(flags).build())
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each payload ends up in its own page-aligned buffer. A long payload is received directly into it; a short one arrives in the same
 //! receive as its request, and is copied. All replies of one turn of the loop leave in one send. For backpressure, nothing is received
-//! from a client while it does not read its replies or has too much in flight.
+//! from a client while it does not read its replies or has too much in flight ([`meter`]). [`sweep`] deals with clients that stall.
 //!
 //! # Requests of a disconnected client
 //! A client may close its connection while requests are still in the socket. By the time they are read, another client may have written
@@ -17,6 +17,9 @@
 //! handed over, together with the bytes received after the last complete request. Each byte is processed by exactly one of the two, and
 //! the client sees no interruption.
 
+mod meter;
+mod sweep;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -30,20 +33,19 @@ use cairn_api::block::{
 use cairn_api::client::ClientId;
 use cairn_api::ids::GroupId;
 use cairn_core::event::{DeviceId, Event};
+use cairn_core::time::Timestamp;
 
-use crate::buffers::BufferPurpose;
+use self::meter::{Load, Meter};
+use self::sweep::Departed;
 use crate::context::{Context, Tag};
 use crate::files::RingFile;
 use crate::opening::{Opening, Successor};
 use crate::operation::{Destination, Operation, Receiving, Sending, is_transient};
+use crate::shares::{AccountId, Shares};
 use crate::socket;
 
 /// Bytes of replies that may wait for a client before nothing more is received from it: a few of the longest reads.
 const OUTPUT_BYTES_MAX: usize = 8 << 20;
-/// Bytes of requests in flight on one connection beyond which nothing more is received. A single request may be larger.
-const IN_FLIGHT_BYTES_MAX: u64 = 16 << 20;
-/// A connection with at most this much in flight is not a bulk writer, and may use part of the pool's reserve.
-const LIGHT_BYTES_MAX: u64 = 256 << 10;
 /// The most protocol bytes one receive takes: enough for hundreds of requests without payload.
 const PROTOCOL_BYTES_MAX: usize = 16 << 10;
 /// The read-ahead beyond the bytes that the session asks for: a few small writes, or hundreds of reads.
@@ -57,8 +59,11 @@ pub(crate) struct Streams {
     streams: HashMap<DeviceId, Stream>,
     /// Connections whose session may have something to send or receive in this loop iteration.
     dirty: BTreeSet<DeviceId>,
-    /// Connections that wait for buffer memory.
-    starved: BTreeSet<DeviceId>,
+    /// Connections whose next payload waits for their volume's share, and those whose reads do.
+    starved_writers: BTreeMap<DeviceId, AccountId>,
+    starved_readers: BTreeMap<DeviceId, AccountId>,
+    departed: Vec<Departed>,
+    sweep_at: Timestamp,
     next_device: u64,
     /// Whether the reactor is stopping, and accepts no more requests.
     draining: bool,
@@ -77,9 +82,12 @@ struct Stream {
     /// Bytes in `output` and in the send under way.
     output_bytes: usize,
     sending: bool,
-    /// Bytes of each request that the core has not answered.
-    in_flight: BTreeMap<RequestTag, u64>,
-    in_flight_bytes: u64,
+    send_began_at: Timestamp,
+    /// When a byte was last received or sent, or the client was last given the turn.
+    moved_at: Timestamp,
+    /// The requests that the core has not answered.
+    in_flight: BTreeMap<RequestTag, Load>,
+    meter: Meter,
     /// A buffer that is reused for the next receive of protocol bytes.
     spare: Vec<u8>,
     /// Requests that were read after the client had closed its side, and have not been started.
@@ -114,7 +122,10 @@ impl Streams {
         Self {
             streams: HashMap::new(),
             dirty: BTreeSet::new(),
-            starved: BTreeSet::new(),
+            starved_writers: BTreeMap::new(),
+            starved_readers: BTreeMap::new(),
+            departed: Vec::new(),
+            sweep_at: Timestamp::default(),
             next_device: 1,
             draining: false,
             scratch_requests: Vec::new(),
@@ -160,7 +171,9 @@ impl Streams {
             output_bytes: 0,
             sending: false,
             in_flight: BTreeMap::new(),
-            in_flight_bytes: 0,
+            send_began_at: context.now,
+            moved_at: context.now,
+            meter: Meter::new(context, (spec.group, info.snapshot)),
             spare: Vec::new(),
             left_behind: Vec::new(),
             is_recent: true,
@@ -206,7 +219,7 @@ impl Streams {
     /// Passes the core's answer to a request on to the connection's session.
     pub(crate) fn reply(
         &mut self,
-        context: &Context,
+        context: &mut Context,
         device: DeviceId,
         tag: RequestTag,
         mut result: Result<BlockReply, BlockError>,
@@ -214,8 +227,9 @@ impl Streams {
         let Some(stream) = self.streams.get_mut(&device) else {
             return;
         };
-        if let Some(bytes) = stream.in_flight.remove(&tag) {
-            stream.in_flight_bytes -= bytes;
+        if let Some(load) = stream.in_flight.remove(&tag) {
+            stream.meter.answered(load);
+            stream.charge_writes(context);
         }
         if let Ok(BlockReply::Read(pieces)) = &mut result
             && context.pool.is_scarce()
@@ -233,32 +247,57 @@ impl Streams {
     /// Sends pending output, starts the receives that may continue, and closes finished connections.
     pub(crate) fn flush(&mut self, context: &mut Context) {
         let mut due = std::mem::take(&mut self.dirty);
-        // Memory goes first to the connection that has the least of it.
-        let mut starved: Vec<DeviceId> = Vec::from_iter(std::mem::take(&mut self.starved));
-        starved.sort_by_key(|device| self.streams.get(device).map(|stream| stream.in_flight_bytes));
-        starved.iter().for_each(|device| _ = due.remove(device));
-        for device in starved.into_iter().chain(due) {
+        for device in take_admitted(&mut self.starved_writers, &context.writes, &self.streams) {
+            due.remove(&device);
+            self.serve(context, device);
+        }
+        for device in due {
+            self.serve(context, device);
+        }
+        // Reads come last, because sending frees their share.
+        for device in take_admitted(&mut self.starved_readers, &context.reads, &self.streams) {
             let Some(stream) = self.streams.get_mut(&device) else {
                 continue;
             };
-            stream.is_peer_checked = false;
-            loop {
-                stream.take_requests(context, device, &mut self.scratch_requests);
-                if stream.send(context, device) {
-                    continue;
-                }
-                if self.draining || !stream.take_held_up(context, device, &mut self.scratch_requests) {
-                    break;
-                }
+            stream.start_reads(context, device);
+            if stream.meter.has_queued_reads() {
+                self.starved_readers.insert(device, stream.meter.reads.account());
             }
-            if stream.is_over() {
-                self.close(context, device);
-            } else if self.draining {
-                if stream.hand_over() {
-                    self.forget(context, device);
-                }
-            } else if !stream.receive(context, device) {
-                self.starved.insert(device);
+        }
+    }
+
+    fn serve(&mut self, context: &mut Context, device: DeviceId) {
+        let Some(stream) = self.streams.get_mut(&device) else {
+            return;
+        };
+        stream.is_peer_checked = false;
+        loop {
+            stream.take_requests(context, device, &mut self.scratch_requests);
+            if stream.send(context, device) {
+                continue;
+            }
+            if self.draining || !stream.take_held_up(context, device, &mut self.scratch_requests) {
+                break;
+            }
+        }
+        stream.charge_writes(context);
+        stream.charge_reads(context);
+        if stream.meter.has_queued_reads() {
+            self.starved_readers.insert(device, stream.meter.reads.account());
+        }
+        if stream.is_over() {
+            self.close(context, device);
+        } else if self.draining {
+            if stream.hand_over() {
+                self.forget(context, device);
+            }
+        } else if !stream.receive(context, device) && !stream.meter.has_most_writes() {
+            let account: AccountId = stream.meter.writes.account();
+            if context.writes.admits(account) {
+                // The pool has refused, and wakes the thread when a buffer comes back.
+                self.dirty.insert(device);
+            } else {
+                self.starved_writers.insert(device, account);
             }
         }
     }
@@ -320,7 +359,20 @@ impl Streams {
     }
 
     fn forget(&mut self, context: &mut Context, device: DeviceId) {
-        self.streams.remove(&device);
+        let Some(Stream { group, meter, .. }) = self.streams.remove(&device) else {
+            return;
+        };
+        self.starved_writers.remove(&device);
+        self.starved_readers.remove(&device);
+        let Meter {
+            mut writes,
+            reads,
+            write_bytes,
+            ..
+        } = meter;
+        context.reads.leave(reads);
+        context.writes.set(&mut writes, write_bytes);
+        self.departed.push(Departed { group, device, writes });
         context.counters.streams_open.fetch_sub(1, Ordering::Relaxed);
         context.events.push(Event::CloseDevice(device));
     }
@@ -358,12 +410,17 @@ impl Stream {
             && self.in_flight.is_empty()
             && (self.session.has_announced_disconnect() || self.session.want() == Want::Nothing);
         let owes_nothing = self.session.is_finished() || is_gone || is_abandoned;
-        self.broken || (owes_nothing && self.output_bytes == 0)
+        if self.broken {
+            // Closing drops the writes that the core has not sent, and a client that has left cleanly relies on them.
+            let has_writes: bool = self.in_flight.values().any(|load| matches!(load, Load::Write(_)));
+            return !(has_writes && self.session.has_announced_disconnect());
+        }
+        owes_nothing && self.output_bytes == 0
     }
 
-    /// Whether backpressure applies: too much output is unsent, or too much is in flight at the core.
+    /// Whether backpressure applies: too much output is unsent, or too many reads will add to it.
     fn is_held_back(&self) -> bool {
-        self.output_bytes > OUTPUT_BYTES_MAX || self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX
+        self.output_bytes > OUTPUT_BYTES_MAX || self.meter.has_most_reads()
     }
 
     /// Handles a completed receive, and keeps reading for as long as the socket fills the buffers.
@@ -425,6 +482,7 @@ impl Stream {
             .counters
             .stream_bytes_received
             .fetch_add(bytes as u64, Ordering::Relaxed);
+        self.moved_at = context.now;
         receiving.filled += bytes;
         let payload_length = match plan_of(receiving) {
             Plan::Protocol => 0,
@@ -438,6 +496,7 @@ impl Stream {
         if payload_length > 0
             && let Some(payload) = destinations.next()
         {
+            self.meter.arriving = None;
             self.session.received_payload(payload.into_bytes());
         }
         let protocol_length = filled - payload_length;
@@ -503,21 +562,20 @@ impl Stream {
 
     /// Allocates the buffers that the session asks for, unless a receive is half done. False if the session wants
     /// nothing, or there is no memory.
-    fn plan(&mut self, context: &Context, receiving: &mut Receiving) -> bool {
+    fn plan(&mut self, context: &mut Context, receiving: &mut Receiving) -> bool {
         if !receiving.destinations.is_empty() {
             return true;
         }
         match self.session.want() {
             Want::Nothing | Want::Bytes(0) => return false,
-            Want::Bytes(length) => receiving.destinations.push(self.protocol_destination(length)),
+            Want::Bytes(length) => {
+                if !self.admit_protocol_bytes(context) {
+                    return false;
+                }
+                receiving.destinations.push(self.protocol_destination(length));
+            }
             Want::Payload { length, then } => {
-                let is_light: bool = self.in_flight_bytes + length as u64 <= LIGHT_BYTES_MAX;
-                let purpose: BufferPurpose = if is_light {
-                    BufferPurpose::LightFrontend
-                } else {
-                    BufferPurpose::Frontend
-                };
-                let Some(buffer) = context.pool.allocate(length, purpose) else {
+                let Some((buffer, then)) = self.payload_buffer(context, length, then) else {
                     return false;
                 };
                 receiving.destinations.push(Destination::Pooled(buffer));
@@ -553,7 +611,7 @@ impl Stream {
         self.receiver = Receiver::Idle(receiving);
         // While this connection waits for memory, others are served.
         self.is_recent = false;
-        !matches!(self.session.want(), Want::Payload { .. })
+        false
     }
 
     fn take_requests(&mut self, context: &mut Context, device: DeviceId, requests: &mut Vec<(RequestTag, BlockOp)>) {
@@ -569,8 +627,8 @@ impl Stream {
             }
         }
         for (tag, op) in requests.drain(..) {
-            let bytes: u64 = op.payload_bytes();
-            if self.in_flight.insert(tag, bytes).is_some() {
+            if let Some(first) = self.in_flight.insert(tag, Load::of(&op)) {
+                self.in_flight.insert(tag, first);
                 // The replies could not be told apart; the session is defective, the other connections are not.
                 tracing::error!(
                     volume = self.info.name,
@@ -580,8 +638,7 @@ impl Stream {
                 self.broken = true;
                 continue;
             }
-            self.in_flight_bytes += bytes;
-            context.events.push(Event::Device { device, tag, op });
+            self.submit(context, device, tag, op);
         }
     }
 
@@ -592,6 +649,7 @@ impl Stream {
         // What a slow client cannot take yet stays with the session, which can then hold its own requests back.
         if !self.sending || self.output_bytes <= pace.unwrap_or(OUTPUT_BYTES_MAX) {
             self.session.take_output(&mut self.output);
+            self.meter.answered_bytes = 0;
         }
         let taken: usize = self.output[known..].iter().map(Bytes::len).sum();
         self.output_bytes += taken;
@@ -607,7 +665,7 @@ impl Stream {
         let sent = send.send_now();
         self.note_sent(context, sent);
         if send.gather.left() > 0 {
-            self.sending = true;
+            (self.sending, self.send_began_at, send.reports_progress) = (true, context.now, true);
             context
                 .ring
                 .submit(Tag::Stream(device), Operation::Send(Box::new(send)));
@@ -617,6 +675,7 @@ impl Stream {
     #[expect(clippy::cast_possible_truncation, reason = "no more than is in memory")]
     fn note_sent(&mut self, context: &Context, bytes: u64) {
         self.output_bytes -= bytes as usize;
+        self.moved_at = context.now;
         context.counters.stream_bytes_sent.fetch_add(bytes, Ordering::Relaxed);
     }
 
@@ -639,6 +698,21 @@ impl Stream {
             self.sending = false;
         }
     }
+}
+
+/// Removes the connections whose volumes may begin a request, and returns them, the least recently served first.
+fn take_admitted(
+    starved: &mut BTreeMap<DeviceId, AccountId>,
+    shares: &Shares,
+    streams: &HashMap<DeviceId, Stream>,
+) -> Vec<DeviceId> {
+    let mut admitted: Vec<DeviceId> = Vec::new();
+    if !starved.is_empty() {
+        let taken = starved.extract_if(.., |_, account| shares.admits(*account));
+        admitted.extend(taken.map(|(device, _)| device));
+        admitted.sort_by_key(|device| streams.get(device).map(|stream| stream.meter.served_at));
+    }
+    admitted
 }
 
 /// Tells whether a receive is for a payload, which is always its first buffer.

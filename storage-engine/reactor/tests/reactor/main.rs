@@ -16,4 +16,5 @@ mod links;
 mod opening;
 mod refusal;
 mod replicated;
+mod shares;
 mod streams;

@@ -338,11 +338,11 @@ fn a_client_that_fills_the_memory_waits_until_some_comes_back() {
             writer.write_all(&vec![tag as u8; LENGTH]).unwrap();
         }
     });
-    let mut kept: Vec<Bytes> = (0..12).map(|_| held.recv_timeout(common::TIMEOUT).unwrap()).collect();
+    let mut kept: Vec<Bytes> = (0..17).map(|_| held.recv_timeout(common::TIMEOUT).unwrap()).collect();
     std::thread::sleep(Duration::from_millis(300));
     kept.extend(held.try_iter());
-    // Arena and heap are 8 MiB each, of which frontends get three quarters.
-    assert_eq!(kept.len(), 12);
+    // Answered writes may keep the budget of 16 MiB. Beside that, the volume has its share for unanswered ones.
+    assert!(kept.len() <= 28, "{} writes were taken", kept.len());
     drop(kept);
     for tag in 0..WRITES {
         assert_eq!(reply(&mut stream).1, tag);
@@ -360,22 +360,27 @@ fn a_write_that_waited_for_memory_is_dropped_if_its_client_has_left() {
     for late_length in [4096_usize, 64 << 10] {
         let bench: Bench = Bench::new();
         let (tell, events) = mpsc::channel::<Event>();
+        let mut unanswered: Vec<Effect> = Vec::new();
+        // Writes keep the volume's share until the request with tag 22.
         let machine = Fake(move |_, event: Event, effects: &mut Vec<Effect>| {
             if let Event::Device { device, tag, .. } = event {
-                effects.push(done(device, tag));
+                match tag.0 {
+                    20 | 21 => effects.push(done(device, tag)),
+                    22 => effects.append(&mut unanswered),
+                    _ => unanswered.push(done(device, tag)),
+                }
             }
-            // The channel holds the payloads, and with them the memory.
             drop(tell.send(event));
         });
         let (reactor, _) = bench.start("disk", machine);
         let mut other: UnixStream = connect(&reactor);
-        // Long writes get three quarters of the memory, and short ones another eighth.
-        for (tag, length) in (0..).zip([LENGTH; 12].into_iter().chain([LENGTH / 4; 8])) {
+        for tag in 0..9 {
             other
-                .write_all(&[request(1, tag, length), vec![1; length]].concat())
+                .write_all(&[request(1, tag, LENGTH), vec![1; LENGTH]].concat())
                 .unwrap();
-            reply(&mut other);
         }
+        other.write_all(&request(2, 20, 1)).unwrap();
+        reply(&mut other);
         let received = || reactor.counters().stream_bytes_received.load(Ordering::Relaxed);
         let before: u64 = received();
         let mut leaving: UnixStream = connect(&reactor);
@@ -389,6 +394,7 @@ fn a_write_that_waited_for_memory_is_dropped_if_its_client_has_left() {
             other.write_all(&request(2, tag, 1)).unwrap();
             reply(&mut other);
         }
+        other.write_all(&request(2, 22, 1)).unwrap();
         loop {
             match events.recv_timeout(common::TIMEOUT).unwrap() {
                 Event::Device { tag, .. } => {

@@ -1,0 +1,97 @@
+//! Takes memory back from clients that have stalled or gone. It runs about once a second, so requests pay nothing for it.
+//!
+//! - **A client that is slow** to send a payload or to read its replies has those bytes moved to the stalled part of the
+//!   [shares](crate::shares). It notices nothing, and may pause for as long as it likes.
+//! - **If the stalled part is full**, a client that moves no byte at all for [`SILENCE_MAX`] is disconnected. It loses only
+//!   requests that were not acknowledged.
+//! - **A client that hangs up** while nothing is received from it is disconnected. Its unread requests would be discarded anyway.
+//! - **The writes of a closed connection** stay charged to its volume for as long as the core keeps them, so that reconnecting
+//!   gains nothing.
+
+use std::time::Duration;
+
+use cairn_api::ids::GroupId;
+use cairn_core::event::{DeviceId, Event};
+use cairn_core::time::Timestamp;
+
+use super::{Receiver, Stream, Streams};
+use crate::context::Context;
+use crate::shares::Holding;
+use crate::socket;
+
+/// The shortest time between two sweeps. An idle thread is not woken for them.
+const PERIOD: Duration = Duration::from_millis(500);
+/// A payload or a send that takes this long counts as stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
+/// Linux's timeout for a block request: a client that has been silent for longer has failed its own users already.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// The writes that a closed connection has left with the core.
+pub(super) struct Departed {
+    pub(super) group: GroupId,
+    pub(super) device: DeviceId,
+    pub(super) writes: Holding,
+}
+
+impl Streams {
+    /// Sweeps, if that is due. `write_bytes_of` tells how much payload the core keeps for a device.
+    pub(crate) fn sweep(&mut self, context: &mut Context, write_bytes_of: impl Fn(GroupId, DeviceId) -> u64) {
+        if context.now < self.sweep_at {
+            return;
+        }
+        self.sweep_at = context.now.after(PERIOD);
+        for mut departed in std::mem::take(&mut self.departed) {
+            // Until the core has seen the close, it may not have seen all of the requests either.
+            let is_close = |event: &Event| matches!(event, Event::CloseDevice(device) if *device == departed.device);
+            if !context.events.iter().any(is_close) {
+                let bytes: u64 = write_bytes_of(departed.group, departed.device).min(departed.writes.bytes());
+                context.writes.set(&mut departed.writes, bytes);
+            }
+            if departed.writes.bytes() == 0 {
+                context.writes.leave(departed.writes);
+            } else {
+                self.departed.push(departed);
+            }
+        }
+        let mut ended: Vec<DeviceId> = Vec::new();
+        for (device, stream) in &mut self.streams {
+            if stream.has_hung_up(context.now) {
+                ended.push(*device);
+            } else if !stream.set_aside(context) && context.now.since(stream.moved_at) >= SILENCE_MAX {
+                tracing::warn!(
+                    volume = stream.info.name,
+                    "a client that has stopped in the middle of a transfer is disconnected: stalled clients hold too much memory"
+                );
+                ended.push(*device);
+            }
+        }
+        for device in ended {
+            self.close(context, device);
+        }
+    }
+}
+
+impl Stream {
+    /// Whether the client has gone without notice while no receive was pending, which would have reported that.
+    fn has_hung_up(&self, now: Timestamp) -> bool {
+        matches!(self.receiver, Receiver::Idle(_))
+            && now.since(self.moved_at) >= STALLED_AFTER
+            && !self.session.has_announced_disconnect()
+            && socket::has_peer_left(&self.file)
+    }
+
+    /// Moves what has waited too long for the client to the stalled parts. False if some of it does not fit.
+    fn set_aside(&mut self, context: &mut Context) -> bool {
+        let now: Timestamp = context.now;
+        let is_late = |since: Timestamp| now.since(since) >= STALLED_AFTER;
+        let mut fits: bool = true;
+        if let Some(payload) = self.meter.arriving.filter(|payload| is_late(payload.since)) {
+            fits &= context.writes.set_aside(&mut self.meter.writes, payload.bytes);
+        }
+        if self.output_bytes > 0 && is_late(self.send_began_at) {
+            let bytes: u64 = self.unsent_bytes();
+            fits &= context.reads.set_aside(&mut self.meter.reads, bytes);
+        }
+        fits
+    }
+}

@@ -1,0 +1,136 @@
+//! Blocked volumes and stalled or departed clients leave memory to everybody else.
+
+use std::io::Write;
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc;
+
+use bytes::Bytes;
+use cairn_api::block::{BlockOp, BlockReply, ReadPiece};
+use cairn_api::ids::GroupId;
+use cairn_core::event::{Effect, Event};
+use cairn_reactor::ReactorHandle;
+
+use crate::common;
+use crate::common::{Bench, Fake, TinySession, opening, reply, request, stop};
+
+const MIB: usize = 1 << 20;
+/// The writes of 1 MiB that a lone volume may hold with an arena of 8 MiB: its floor, and two thirds of 12 MiB.
+const SHARE: usize = 9;
+/// Writes with this tag or a higher one are never answered.
+const BLOCKED: u64 = 1 << 32;
+
+/// Starts a machine that answers all other requests at once. The channel keeps the blocked writes, and gets each close.
+fn start(bench: &Bench) -> (ReactorHandle, mpsc::Receiver<Event>) {
+    let (tell, events) = mpsc::channel();
+    let machine = Fake(move |_, event: Event, effects: &mut Vec<Effect>| match event {
+        Event::Device { device, tag, op } if tag.0 < BLOCKED => {
+            let result = Ok(match op {
+                BlockOp::Read { length, .. } => {
+                    BlockReply::Read(vec![ReadPiece::Data(Bytes::from(vec![3; length as usize]))])
+                }
+                _ => BlockReply::Done,
+            });
+            effects.push(Effect::DeviceReply { device, tag, result });
+        }
+        Event::Device { .. } | Event::CloseDevice(_) => drop(tell.send(event)),
+        _ => {}
+    });
+    (bench.start("disk", machine).0, events)
+}
+
+fn connect(reactor: &ReactorHandle, volume: u64) -> UnixStream {
+    let (near, far) = UnixStream::pair().unwrap();
+    near.set_read_timeout(Some(common::TIMEOUT)).unwrap();
+    near.set_write_timeout(Some(common::TIMEOUT)).unwrap();
+    let mut opening = opening();
+    opening.spec.group = GroupId(volume);
+    reactor
+        .adopt_stream(far.into(), Box::<TinySession>::default(), opening)
+        .unwrap();
+    near
+}
+
+fn write(stream: &mut UnixStream, tag: u64, length: usize) {
+    stream
+        .write_all(&[request(1, tag, length), vec![1; length]].concat())
+        .unwrap();
+}
+
+/// Uses up a lone volume's share with writes that are never answered.
+fn block(stream: &mut UnixStream) {
+    for tag in (BLOCKED..).take(SHARE) {
+        write(stream, tag, MIB);
+    }
+}
+
+fn assert_served(stream: &mut UnixStream) {
+    for length in [512, MIB, 32 * MIB] {
+        write(stream, 1, length);
+        assert_eq!(reply(stream), (0, 1, Vec::new()));
+        stream.write_all(&request(2, 2, length)).unwrap();
+        assert_eq!(reply(stream).2.len(), length);
+    }
+}
+
+#[test]
+fn a_volume_is_served_beside_more_blocked_volumes_than_the_budget_has_space_for() {
+    let bench = Bench::new();
+    let (reactor, _events) = start(&bench);
+    let mut blocked: Vec<UnixStream> = (1..=40).map(|volume| connect(&reactor, volume)).collect();
+    block(&mut blocked[0]);
+    for stream in &mut blocked[1..] {
+        write(stream, BLOCKED, MIB);
+    }
+    assert_served(&mut connect(&reactor, 100));
+    stop(&reactor);
+}
+
+#[test]
+fn reads_go_on_behind_writes_that_have_used_up_the_share() {
+    let bench = Bench::new();
+    let (reactor, _events) = start(&bench);
+    let mut stream = connect(&reactor, 1);
+    block(&mut stream);
+    stream.write_all(&request(2, 2, 32 * MIB)).unwrap();
+    assert_eq!(reply(&mut stream).2.len(), 32 * MIB);
+    stop(&reactor);
+}
+
+#[test]
+fn a_client_that_hangs_up_while_it_is_held_back_is_closed_and_its_unread_write_dropped() {
+    let bench = Bench::new();
+    let (reactor, events) = start(&bench);
+    let mut stream = connect(&reactor, 1);
+    block(&mut stream);
+    write(&mut stream, 2 * BLOCKED, 4096);
+    for _ in 0..SHARE {
+        assert!(matches!(events.recv_timeout(common::TIMEOUT), Ok(Event::Device { .. })));
+    }
+    drop(stream);
+    assert!(matches!(
+        events.recv_timeout(common::TIMEOUT),
+        Ok(Event::CloseDevice(_))
+    ));
+    assert_served(&mut connect(&reactor, 1));
+    stop(&reactor);
+}
+
+#[test]
+fn paused_clients_do_not_stop_their_own_volume_and_may_resume() {
+    let bench = Bench::new();
+    let (reactor, _events) = start(&bench);
+    let (mut writer, mut reader) = (connect(&reactor, 1), connect(&reactor, 1));
+    writer
+        .write_all(&[request(1, 1, 32 * MIB), vec![1; MIB]].concat())
+        .unwrap();
+    reader.write_all(&request(2, 2, 32 * MIB)).unwrap();
+    common::until("the reply has begun", || {
+        reactor.counters().stream_bytes_sent.load(Ordering::Relaxed) > 0
+    });
+    assert_served(&mut connect(&reactor, 1));
+    writer.write_all(&vec![1; 31 * MIB]).unwrap();
+    assert_eq!(reply(&mut writer), (0, 1, Vec::new()));
+    assert_eq!(reply(&mut reader).2.len(), 32 * MIB);
+    stop(&reactor);
+}
