@@ -2,6 +2,7 @@
 //! no client that talks to a living engine may see an error.
 #![forbid(unsafe_code)]
 
+mod buffers;
 mod catalogue;
 mod copies;
 mod corrupt_disk;
