@@ -6,6 +6,7 @@ use cairn_core::event::Member;
 use crate::member_changes::{MemberChanges, MoveStep, ReplicaMove};
 use crate::mutation::mutated;
 use crate::records::VolumeRecord;
+use crate::shape::WITNESS_COUNT;
 
 /// A group that is not being deleted.
 #[derive(Clone, Debug)]
@@ -34,6 +35,15 @@ impl Group<'_> {
     /// The members that the group has once all moves and removals are done.
     pub fn planned(&self) -> impl Iterator<Item = &Member> {
         self.all().filter(|member| !self.changes.is_leaving(member.replica))
+    }
+
+    /// The number of votes that a spread of so many members is judged by. Two replicas count with their witness, even
+    /// while it is missing: no spread could keep a quorum of two.
+    pub fn votes_with(&self, members: usize) -> usize {
+        let wants_witness: bool = self
+            .volume
+            .is_some_and(|volume| volume.replicas_wanted() == WITNESS_COUNT);
+        members + usize::from(wants_witness && members == WITNESS_COUNT)
     }
 
     /// Whether the group has a present or joining member on the node.

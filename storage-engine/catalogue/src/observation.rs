@@ -209,8 +209,8 @@ pub struct Observation {
     pub verdicts: BTreeMap<NodeId, Verdict>,
     /// Nodes that answer, but are cut off from the replication network. They take no replicas.
     pub isolated: BTreeSet<NodeId>,
-    /// Nodes that do not know [`crate::PlacementCommand::OptionalMove`].
-    pub without_optional_moves: BTreeSet<NodeId>,
+    /// Nodes that run the previous release, and so have older rules.
+    pub outdated: BTreeSet<NodeId>,
     /// The report of each replica that an engine has.
     pub replicas: BTreeMap<ReplicaId, ReplicaReport>,
 }

@@ -37,6 +37,7 @@ use crate::divergence::differs;
 use crate::group::Group;
 use crate::member_changes::{MoveStep, ReplicaMove};
 use crate::mutation::mutated;
+use crate::shape::WITNESS_COUNT;
 
 /// The most entries by which a learner may trail the commit index when voters change. Writes may wait for that many.
 const BEHIND_MAX: u64 = 64;
@@ -82,7 +83,7 @@ pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option
     {
         return None;
     }
-    if let Some(lost) = lost_third(view, group, status) {
+    if let Some(lost) = lost_beside_witness(view, group, status) {
         return Some(change(status, MemberChange::Demote(lost)));
     }
     // Rebuilds go first: with a witness, another move may wait for one, and its step would be refused repeatedly.
@@ -111,10 +112,15 @@ pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option
     })
 }
 
-/// A lost data voter in a group with two others and a witness. While it votes, the witness can free no space.
-fn lost_third(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option<ReplicaId> {
+/// A lost data voter that is in the way of a witness. Beside two others, it keeps the witness from freeing space. Beside
+/// one, it keeps a witness that yields its node from leaving, since the rest would have no quorum.
+fn lost_beside_witness(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option<ReplicaId> {
     let members: &Membership = &status.membership;
-    if !members.has_voting_witness() || members.data_voters().count() < 3 {
+    let is_yielding: bool = matches!(group.changes.departing[..], [only] if only.is_witness() && group.members.contains(&only))
+        && group
+            .volume
+            .is_some_and(|volume| volume.replicas_wanted() == WITNESS_COUNT);
+    if !members.has_voting_witness() || members.data_voters().count() < 3 && !is_yielding {
         return None;
     }
     let is_lost = |own: &&Member| status.silent.contains(&own.replica) && view.is_lost_or_replaced(own.disk);

@@ -125,6 +125,55 @@ fn a_lost_data_replica_leaves_one_copy_until_it_is_rebuilt_on_a_new_node() -> Re
 }
 
 #[test]
+fn a_lost_replica_is_rebuilt_on_the_node_of_the_witness_which_returns_on_a_new_node() -> Result<()> {
+    let options = ClusterOptions {
+        pools: vec!["default"; 3],
+        ..options()
+    };
+    with_fresh(&options, |cluster| {
+        cluster.ok(&format!("volume create {VOLUME} --size {} --replicas 2", BLOCKS * 4096))?;
+        scene::healthy(cluster)?;
+        let volume: Value = cluster.volume(VOLUME)?;
+        let engine_of = |member: &Value| {
+            let mut engines = cluster.engines.iter();
+            engines
+                .position(|own| member["node"] == own.config.name.as_str())
+                .context("no such engine")
+        };
+        let (lost, witness) = (
+            engine_of(members(&volume, false)[0])?,
+            engine_of(members(&volume, true)[0])?,
+        );
+        let kept: usize = 3 - lost - witness;
+        let load: Load = scene::start_load(cluster, witness, VOLUME)?;
+        cluster.engines[lost].kill()?;
+        scene::progresses(&load)?;
+        let remove: String = format!("cluster remove {}", cluster.engines[lost].config.name);
+        let said: String = wait::until(&remove, TIMEOUT, || cluster.command_to(&[kept], &remove).ok())?.stdout;
+        ensure!(!said.contains("the replica of volume 'v'"), "{said}");
+        wait::until("both nodes have a replica", TIMEOUT, || {
+            let volume: Value = cluster.volume(VOLUME)?;
+            let status: String = cluster.command_to(&[kept], "status").run()?.text();
+            let shape: [usize; 2] = [false, true].map(|is_witness| members(&volume, is_witness).len());
+            ensure!(
+                shape == [2, 0] && status.contains("has no witness"),
+                "{volume} {status}"
+            );
+            ensure!(!status.contains("OneCopy"), "{status}");
+            Ok(())
+        })?;
+        scene::progresses(&load)?;
+
+        let new: usize = cluster.add_engine(&options)?;
+        scene::healthy(cluster)?;
+        scene::settled(cluster, &[kept, witness, new])?;
+        let mut ledger: Ledger = load.stop_clean()?.ledger;
+        cluster.engines[kept].kill()?;
+        scene::read_back(cluster, witness, &mut ledger)
+    })
+}
+
+#[test]
 fn the_only_reachable_replica_moves_and_the_lost_one_is_rebuilt() -> Result<()> {
     with_fresh(&options(), |cluster| {
         let mut ledger: Ledger = start_load(cluster)?.stop_clean()?.ledger;

@@ -21,7 +21,18 @@ const WITNESS_STEP_MEMBERS_MAX: usize = 4;
 
 /// Decides on [`crate::Command::SetReplicas`].
 pub(crate) fn set(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, DiskId)], going: &[ReplicaId]) -> Decision {
-    change(catalogue, group, (coming, going), None, clones::refuse_to_move)
+    change(catalogue, group, (coming, going), None, |catalogue, volume| {
+        // No clone reads from a witness or a lost replica, so neither is pinned when they make way for a rebuild.
+        let (leaving, staying): (Vec<Member>, Vec<Member>) = volume
+            .members()
+            .into_iter()
+            .partition(|own| going.contains(&own.replica));
+        let is_unread = |own: &Member| own.is_witness() || catalogue.is_lost(own.disk);
+        if staying.len() == 1 && leaving.iter().any(Member::is_witness) && leaving.iter().all(is_unread) {
+            return Ok(());
+        }
+        clones::refuse_to_move(catalogue, volume)
+    })
 }
 
 /// Decides on [`crate::PlacementCommand::Regrow`]. Adding replicas does not affect the clones that read from the
@@ -57,7 +68,7 @@ fn check_step(before: &[Member], (coming, going): (usize, &[ReplicaId]), to: Opt
             }
             Ok(())
         }
-        // Only a replica that has lost its data is removed like this, to be rebuilt on its own disk.
+        // A member is removed like this only to free its place: one that has lost its data, or a witness that yields.
         None if shape.witnesses > 0 && (coming, going.len()) == (0, 1) && data_left > 0 => Ok(()),
         // A replica that is rebuilt on its own disk is removed before its successor is added.
         Some(to) if to > 1 && going.len() == 1 && count == to - 1 => Ok(()),

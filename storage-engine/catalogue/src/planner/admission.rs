@@ -225,7 +225,15 @@ pub fn rebuilds(catalogue: &Catalogue, seen: &Observation, node: NodeId) -> (usi
     let begun = catalogue
         .moves()
         .filter(|(_, own)| own.leaving.iter().any(|member| member.node == node));
-    let (mut placed, mut waiting): (usize, Vec<(GroupId, String)>) = (begun.count(), Vec::new());
+    // These have left together with a witness, whose node takes their successor.
+    let yielded = catalogue.departing().filter(|(id, own)| {
+        let is_yielding = |group: Group<'_>| {
+            group.volume.is_some_and(VolumeRecord::relies_on_witness)
+                && group.changes.departing.iter().any(Member::is_witness)
+        };
+        own.node == node && !own.is_witness() && catalogue.group(*id).is_some_and(is_yielding)
+    });
+    let (mut placed, mut waiting): (usize, Vec<(GroupId, String)>) = (begun.count() + yielded.count(), Vec::new());
     for (group, successor) in evacuation(catalogue, seen, node) {
         match successor {
             Ok(successor) => placed += usize::from(successor.is_some()),
@@ -461,8 +469,10 @@ pub fn requested_move(
         });
     };
     if let Some(to) = to.filter(|to| *to != from && group.is_on(*to)) {
-        return Err(Rejection::HasReplica {
-            node: catalogue.node_name(to),
+        let node: String = catalogue.node_name(to);
+        return Err(match group.all().any(|own| own.node == to && own.is_witness()) {
+            true => Rejection::HasWitness { node },
+            false => Rejection::HasReplica { node },
         });
     }
     if !seen.has_quorum(&group) {

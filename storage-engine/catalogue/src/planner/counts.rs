@@ -5,15 +5,18 @@
 //!
 //! Between two and three replicas, the new member is added before the old one is removed. That takes a fourth node. Without one, the
 //! old member goes first and the new one takes its node. The two data replicas are then both needed until the new member votes.
+//!
+//! A volume with two replicas that is down to one gets its second even if no node is left for a witness (`second_copy`).
 
 use std::collections::BTreeSet;
 
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_core::event::{Member, MemberKind};
 
-use super::Proposal;
 use super::errors::Blocked;
-use super::targets::Targets;
+use super::needs::Need;
+use super::targets::{Targets, unplaced};
+use super::{Proposal, second_copy};
 use crate::catalogue::Catalogue;
 use crate::command::{Command, PlacementCommand};
 use crate::decide::decide;
@@ -85,6 +88,15 @@ pub(super) fn next_kinds(members: &[Member], count: u32) -> Vec<MemberKind> {
     shape.next_kinds(count, more).collect()
 }
 
+/// Like [`next_kinds`], but without the witness if there is a place only for the second data replica.
+pub(super) fn placeable_kinds(targets: &Targets<'_>, group: &Group<'_>, count: u32) -> Vec<MemberKind> {
+    let mut kinds: Vec<MemberKind> = next_kinds(&group.members, count);
+    if kinds == [MemberKind::Data, MemberKind::Witness] && targets.places(group, &kinds).is_err() {
+        kinds.pop();
+    }
+    kinds
+}
+
 /// How many members of each kind to remove when none is to be added.
 pub(super) fn excess(shape: Shape, count: usize) -> Shape {
     // A witness joins at most three data replicas.
@@ -106,6 +118,13 @@ pub(super) fn plan(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> 
     }
     if !next_kinds(&group.members, count).is_empty() && !targets.can_send(group) {
         return Ok(None);
+    }
+    if count as usize == WITNESS_COUNT && Shape::of(&group.members).data < WITNESS_COUNT {
+        let kinds: Vec<MemberKind> = placeable_kinds(targets, group, count);
+        return match targets.add(group, &kinds) {
+            Ok(coming) => command(targets, group, count, coming, Vec::new()).map(Some),
+            Err(why) => second_copy::begin(targets, group, (Need::Lost, &unplaced(0, MemberKind::Data)), why),
+        };
     }
     let (coming, going): Step = step(targets, group, count)?;
     command(targets, group, count, coming, going).map(Some)
@@ -135,7 +154,7 @@ pub(super) fn has_places(targets: &Targets<'_>, group: &Group<'_>) -> bool {
 /// Whether the group has too few members, and the next ones could be added.
 pub(super) fn can_grow(targets: &Targets<'_>, group: &Group<'_>) -> bool {
     unmet(group).is_some_and(|count| {
-        let kinds: Vec<MemberKind> = next_kinds(&group.members, count);
+        let kinds: Vec<MemberKind> = placeable_kinds(targets, group, count);
         !kinds.is_empty()
             && targets.places(group, &kinds).is_ok_and(|larger| {
                 let coming = larger.members[group.members.len()..]
@@ -146,8 +165,8 @@ pub(super) fn can_grow(targets: &Targets<'_>, group: &Group<'_>) -> bool {
     })
 }
 
-/// The command for a step, if the catalogue would accept it. A salvaged volume does not wait for its clones, which may
-/// never be flattened.
+/// The command for a step, if the catalogue would accept it. A volume that was salvaged, or lacks the second of two
+/// replicas, does not wait for its clones, which may never be flattened.
 fn command(
     targets: &Targets<'_>,
     group: &Group<'_>,
@@ -155,7 +174,8 @@ fn command(
     coming: Vec<(NodeId, DiskId)>,
     going: Vec<ReplicaId>,
 ) -> Result<Command, Blocked> {
-    let may_regrow: bool = going.is_empty() && group.changes.generation() > 0;
+    let lacks_second: bool = count as usize == WITNESS_COUNT && Shape::of(&group.members).data < WITNESS_COUNT;
+    let may_regrow: bool = going.is_empty() && (group.changes.generation() > 0 || lacks_second);
     let group: GroupId = group.id;
     let usual: PlacementCommand = PlacementCommand::SetCount {
         group,

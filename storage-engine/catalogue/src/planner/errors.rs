@@ -26,6 +26,8 @@ pub enum Blocked {
     NoNode { in_pool: String },
     #[error("the only other node with free space{in_pool} is {node}, which has the volume's witness: add a node")]
     OnlyWitnessNode { in_pool: String, node: String },
+    #[error("only {node} can take it, and the volume's witness stays there until {until}")]
+    WitnessStays { node: String, until: &'static str },
     #[error(
         "the disks that could take it still hold a removed replica of it: wait until that is deleted, or add a node"
     )]
@@ -141,6 +143,11 @@ pub enum Rejection {
     NoReplicaThere { nodes: String },
     #[error("{node} has a replica of it already")]
     HasReplica { node: String },
+    #[error(
+        "{node} has its witness: move that to another node first, with --from {node}. A replica takes the place of the \
+         witness only if it is lost, or its node is retired or its disk removed, and then automatically"
+    )]
+    HasWitness { node: String },
     #[error("the replica is on {node} already, which has no other disk for it: name another node with --to")]
     NoOtherDisk { node: String },
 }

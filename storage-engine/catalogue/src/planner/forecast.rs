@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use cairn_api::ids::{NodeId, ReplicaId};
 use cairn_core::event::Member;
 
-use super::counts;
 use super::errors::Blocked;
 use super::needs::{self, Need};
 use super::targets::Targets;
+use super::{counts, second_copy};
 use crate::catalogue::Catalogue;
 use crate::change::{Refusal, preview};
 use crate::command::Command;
@@ -67,7 +67,11 @@ pub(super) fn play(targets: &mut Targets<'_>, group: &Group<'_>, is_meant: impl 
         .find(|(need, member)| is_meant(*need) && tried.insert(member.replica))
     {
         let place = if targets.seen.has_quorum(group) {
-            needs::place_for(targets, &after, need, &member)
+            needs::place_for(targets, &after, need, &member).or_else(|why| {
+                let (witness, disk) = second_copy::place(targets, &after, (need, &member), why)?;
+                after.members.retain(|other| *other != witness);
+                Ok((witness.node, disk))
+            })
         } else {
             Err(Blocked::NoQuorum)
         };
@@ -90,7 +94,7 @@ pub(super) fn play(targets: &mut Targets<'_>, group: &Group<'_>, is_meant: impl 
             successor,
         });
     }
-    while let Some(kinds) = counts::unmet(&after).map(|count| counts::next_kinds(&after.members, count))
+    while let Some(kinds) = counts::unmet(&after).map(|count| counts::placeable_kinds(targets, &after, count))
         && !kinds.is_empty()
         && let Ok(places) = targets.add(&after, &kinds)
     {

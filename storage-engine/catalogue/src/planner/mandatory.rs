@@ -17,7 +17,7 @@ use cairn_core::event::Member;
 use super::errors::Blocked;
 use super::needs::{Need, can_shrink, evicts, is_awaited, of_group, place_for, pool_for, unmet};
 use super::targets::Targets;
-use super::{Planner, Proposal, counts, meta, obstacles};
+use super::{Planner, Proposal, counts, meta, obstacles, second_copy};
 use crate::bin::spare_replica;
 use crate::catalogue::Catalogue;
 use crate::command::{Command, MaintenanceCommand};
@@ -79,6 +79,7 @@ impl Planner {
             .collect();
         self.findings.waiting.clear();
         self.findings.unplaced.clear();
+        second_copy::reserve(targets);
         let mut proposals: Vec<Proposal> = Vec::new();
         let mut needy: Vec<(Group<'_>, Vec<(Need, Member)>)> = Vec::new();
         for group in catalogue.groups() {
@@ -171,6 +172,7 @@ impl Planner {
             if needs
                 .first()
                 .is_some_and(|(need, member)| *need == Need::Lost && is_wanted(member) && shape.data <= count as usize)
+                || second_copy::goes_first(targets, group)
             {
                 return None;
             }
@@ -258,7 +260,10 @@ fn meet<'a>(
             }
             .into(),
         ]),
-        Err(why) => Ok(vec![counts::vacate(targets, group, member).ok_or(why)?]),
+        Err(why) => match counts::vacate(targets, group, member) {
+            Some(command) => Ok(vec![command]),
+            None => second_copy::begin(targets, group, (need, member), why).map(Vec::from_iter),
+        },
     }
 }
 

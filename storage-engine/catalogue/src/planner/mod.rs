@@ -8,6 +8,7 @@
 //! | `needs` | which replicas must move, and why |
 //! | `mandatory` | which of those moves begin now, the most urgent first |
 //! | `counts`, `meta` | when a volume, or the meta group, gets more members or fewer |
+//! | `second_copy` | when a witness yields its node to a data replica |
 //! | `obstacles` | which former replicas must be dropped for a rebuild |
 //! | `cancel`, `optional` | which moves are cancelled |
 //! | `filling` | which replicas leave a disk that is filling up |
@@ -41,6 +42,7 @@ mod needs;
 mod obstacles;
 mod optional;
 mod permits;
+mod second_copy;
 mod space;
 mod targets;
 #[cfg(test)]

@@ -154,9 +154,11 @@ pub(super) fn is_awaited(catalogue: &Catalogue, member: &Member) -> bool {
 /// Whether the replica violates a strict spread, or shares its node with another, as a disk replacement may allow.
 fn is_crowded(targets: &Targets<'_>, group: &Group<'_>, member: &Member, is_strict: bool) -> bool {
     let is_spread = |own: &Candidate<'_>| {
-        targets
-            .layout
-            .is_spread(own, &targets.beside(group, member), group.members.len())
+        targets.layout.is_spread(
+            own,
+            &targets.beside(group, member),
+            group.votes_with(group.members.len()),
+        )
     };
     group
         .members

@@ -41,7 +41,7 @@ impl OptionalMoves {
     pub(super) fn mark(&self, seen: &Observation, proposals: &mut [Proposal], are_for_balance: bool) {
         for (command, _) in proposals {
             if let Command::MoveReplica { group, replica, place } = *command
-                && seen.without_optional_moves.is_empty()
+                && seen.outdated.is_empty()
                 && (are_for_balance || self.slowed.contains_key(&(group, place.1)))
             {
                 *command = PlacementCommand::OptionalMove { group, replica, place }.into();

@@ -63,6 +63,14 @@ fn in_pool(pool: Option<&str>, member: &Member) -> String {
     }
 }
 
+/// A stand-in for a member that has no disk yet. `number` tells several of them apart.
+pub(super) fn unplaced(number: u64, kind: MemberKind) -> Member {
+    Member {
+        kind,
+        ..Member::data(ReplicaId(u64::MAX - number), NodeId::NIL, DiskId::NIL)
+    }
+}
+
 /// The cluster's disks during one plan. Each planned move counts when the next one is placed.
 pub(super) struct Targets<'a> {
     pub(super) catalogue: &'a Catalogue,
@@ -224,8 +232,15 @@ impl<'a> Targets<'a> {
             let zones: String = policy.terms.zones.join(", ");
             return Blocked::NoNodeInZones { zones, in_pool };
         }
+        let is_in_pool = |witness: &Member| {
+            let mut disks = self.layout.disks.values().filter(|own| own.node.id == witness.node);
+            disks.any(|own| {
+                own.free_bytes > 0
+                    && Some(own.disk.pool.as_str()) == group.volume.map(|volume| self.catalogue.pool_of(volume))
+            })
+        };
         match witness {
-            Some(witness) if !member.is_witness() && self.could_replace_witness(group) => Blocked::OnlyWitnessNode {
+            Some(witness) if !member.is_witness() && is_in_pool(witness) => Blocked::OnlyWitnessNode {
                 in_pool,
                 node: self.catalogue.node_name(witness.node),
             },
@@ -265,10 +280,22 @@ impl<'a> Targets<'a> {
             owed_bytes => self.spare_bytes(own, owed_bytes),
         };
         let reserve: &'static str = if is_last_copy { "" } else { " and a tenth to spare" };
-        keep(&|own| usable_bytes(own) > bytes, &|| Blocked::NoSpace {
-            needed: ByteSize(bytes),
-            reserve,
-        })
+        // A witness that the group is assumed to be without frees what it stores.
+        let former: Option<Member> =
+            (volume.members().into_iter()).find(|own| own.is_witness() && !group.members.contains(own));
+        let freed_bytes = |own: &Candidate<'a>| {
+            let report = former
+                .filter(|witness| witness.disk == own.disk.id)
+                .and_then(|witness| self.seen.replicas.get(&witness.replica));
+            report.map_or(0, |report| report.stored_bytes)
+        };
+        keep(
+            &|own| usable_bytes(own) > bytes.saturating_sub(freed_bytes(own)),
+            &|| Blocked::NoSpace {
+                needed: ByteSize(bytes),
+                reserve,
+            },
+        )
     }
 
     /// Narrows candidates down to the volume's zones and its spread.
@@ -286,7 +313,7 @@ impl<'a> Targets<'a> {
             zones: policy.terms.zones.join(", "),
             in_pool: in_pool.to_owned(),
         })?;
-        let (replicas, kind): (usize, &str) = (group.planned().count(), self.layout.domain_kind());
+        let (replicas, kind): (usize, &str) = (group.votes_with(group.planned().count()), self.layout.domain_kind());
         keep(
             &|own| !policy.is_strict || self.layout.is_spread(own, beside, replicas),
             &|| Blocked::StrictSpread {
@@ -384,6 +411,11 @@ impl<'a> Targets<'a> {
         traffic.is_none_or(|traffic| traffic.takes(self.seen.stored_bytes(group)))
     }
 
+    /// Whether the disk is below its limit on concurrent incoming moves.
+    pub(super) fn can_receive(&self, disk: DiskId, bytes: u64) -> bool {
+        self.incoming.get(&disk).is_none_or(|traffic| traffic.takes(bytes))
+    }
+
     /// Plans a move to the best disk that can take one now, and returns that disk; `None` if the move must wait for
     /// others. It waits rather than choose a worse zone, from which it would have to move again.
     pub(super) fn begin(
@@ -397,11 +429,7 @@ impl<'a> Targets<'a> {
         let mut candidates = self.candidates(group, member, pool, is_wanted)?;
         let spread = layout::best(&candidates, &beside).map(|own| own.shared(&beside));
         candidates.retain(|own| Some(own.shared(&beside)) <= spread);
-        candidates.retain(|own| {
-            self.incoming
-                .get(&own.disk.id)
-                .is_none_or(|traffic| traffic.takes(bytes))
-        });
+        candidates.retain(|own| self.can_receive(own.disk.id, bytes));
         let Some(place) = layout::best(&candidates, &beside)
             .map(Candidate::place)
             .filter(|_| self.can_send(group))
@@ -439,13 +467,11 @@ impl<'a> Targets<'a> {
 
     /// The group with more members of these kinds, each in its best place.
     pub(super) fn places<'g>(&self, group: &Group<'g>, more: &[MemberKind]) -> Result<Group<'g>, Blocked> {
-        let unplaced = |(number, &kind): (u64, &MemberKind)| Member {
-            kind,
-            ..Member::data(ReplicaId(u64::MAX - number), NodeId::NIL, DiskId::NIL)
-        };
         let mut larger: Group<'g> = group.clone();
         let before: usize = larger.members.len();
-        larger.members.extend((0..).zip(more).map(unplaced));
+        larger
+            .members
+            .extend((0..).zip(more).map(|(number, kind)| unplaced(number, *kind)));
         for index in before..before + more.len() {
             let member: Member = larger.members[index];
             let best = self.best(&larger, &member, self.pool(group), |own| !own.node.drain.is_requested())?;

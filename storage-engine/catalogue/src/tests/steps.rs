@@ -2,10 +2,13 @@
 
 use cairn_api::holder::Holder;
 use cairn_api::ids::{Epoch, GroupId, LogIndex, ReplicaId, Term};
-use cairn_core::event::{Command, DamageCounts, GroupSpec, GroupStatus, HistoryStatus, Member, MemberChange, Role};
+use cairn_core::event::{
+    Command, DamageCounts, GroupSpec, GroupStatus, HistoryStatus, Member, MemberChange, MemberKind, Role,
+};
 use cairn_core::map::HeadSpace;
 use cairn_core::membership::Membership;
 
+use crate::records::VolumeRecord;
 use crate::samples::{disk, node, run, sample};
 use crate::steps::{Step, is_known, next};
 use crate::{Group, MemberChanges, MoveStep, ReplicaMove};
@@ -236,4 +239,32 @@ fn a_silent_member_departs_before_one_that_answers() {
         course(leader(&[1, 2, 3], &[], &[3]), changes),
         "remove 3, settle, remove 2, settle"
     );
+}
+
+#[test]
+fn a_replica_that_is_lost_while_the_witness_yields_its_node_is_demoted_first() {
+    let mut catalogue = sample(3);
+    run(&mut catalogue, &crate::Command::GiveUpDisk(disk(3))).unwrap();
+    let mut status = leader(&[1, 2, 3], &[], &[3]);
+    status.membership.voters[1].kind = MemberKind::Witness;
+    let mut volume = VolumeRecord::default();
+    volume.policy.replicas = Some(2);
+    let changes = MemberChanges {
+        departing: vec![status.membership.voters[1]],
+        ..MemberChanges::default()
+    };
+    let group = Group {
+        id: status.spec.group,
+        members: status.membership.voters.clone(),
+        changes: &changes,
+        volume: Some(&volume),
+    };
+    for change in [MemberChange::Demote(ReplicaId(3)), MemberChange::Remove(ReplicaId(2))] {
+        let command = Command::ChangeMembers {
+            group: group.id,
+            change,
+        };
+        assert_eq!(next(&catalogue, &group, &status), Some(Step::Change(Box::new(command))));
+        assert!(status.membership.apply(LAST, &change));
+    }
 }

@@ -12,6 +12,7 @@ mod permits;
 mod promises;
 mod rebuilds;
 mod salvaged;
+mod second_copy;
 mod terms;
 mod witnesses;
 
@@ -49,6 +50,8 @@ struct Scene {
     user: Option<NodeId>,
     is_slowing_writes: bool,
     has_lost_blocks: bool,
+    /// Nodes of the previous release.
+    outdated: BTreeSet<NodeId>,
 }
 
 impl Scene {
@@ -74,6 +77,7 @@ impl Scene {
             user: None,
             is_slowing_writes: false,
             has_lost_blocks: false,
+            outdated: BTreeSet::new(),
             stored_bytes: 0,
             written: BTreeMap::new(),
             binned: BTreeMap::new(),
@@ -183,6 +187,7 @@ impl Scene {
         let mut seen = Observation {
             binned: self.binned.clone(),
             failing: self.failing.clone(),
+            outdated: self.outdated.clone(),
             ..Observation::default()
         };
         for record in self.catalogue.nodes.values() {
@@ -213,7 +218,11 @@ impl Scene {
                         holder: self.user.map(Into::into),
                         is_slowing_writes: self.is_slowing_writes,
                         has_lost_blocks: self.has_lost_blocks,
-                        stored_bytes: self.written.get(&group.id).copied().unwrap_or(self.stored_bytes),
+                        stored_bytes: self
+                            .written
+                            .get(&group.id)
+                            .copied()
+                            .unwrap_or(self.stored_bytes * u64::from(!member.is_witness())),
                         allocated_bytes: if group.volume.is_some_and(|volume| volume.origin.is_none()) {
                             self.stored_bytes
                         } else {

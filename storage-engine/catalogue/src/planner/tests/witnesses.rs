@@ -18,17 +18,17 @@ use crate::{Command, Fate, MaintenanceCommand, MoveStep, PlacementCommand, Polic
 const VOLUME: GroupId = GroupId::FIRST_VOLUME;
 
 impl Scene {
-    fn reach_count(&mut self, count: u32) {
+    pub(super) fn reach_count(&mut self, count: u32) {
         self.made();
         self.set_count(VOLUME, count);
         self.settle();
     }
 
-    fn shape(&self) -> Shape {
+    pub(super) fn shape(&self) -> Shape {
         self.catalogue.volumes[&VOLUME].shape()
     }
 
-    fn has_one_copy(&self) -> bool {
+    pub(super) fn has_one_copy(&self) -> bool {
         let seen: Observation = self.seen();
         redundancy::has_one_copy(&self.catalogue, &self.catalogue.volumes[&VOLUME], |replica| {
             match (self.void.contains(&replica), seen.replicas.contains_key(&replica)) {
@@ -39,7 +39,7 @@ impl Scene {
         })
     }
 
-    fn witness_nodes(&self) -> Vec<u8> {
+    pub(super) fn witness_nodes(&self) -> Vec<u8> {
         let members = self.catalogue.volumes[&VOLUME].members().into_iter();
         Vec::from_iter(members.filter(Member::is_witness).map(|own| own.node.to_bytes()[0]))
     }
@@ -177,7 +177,7 @@ fn a_count_is_raised_while_the_removed_replicas_are_not_deleted_yet() {
 }
 
 /// A volume with replicas on the nodes 1 and 2, its witness on 3, and a spare node.
-fn with_spare() -> Scene {
+pub(super) fn with_spare() -> Scene {
     let mut scene = Scene::new(4, &[&[1]]);
     scene.pool(&[3], WITNESS_POOL);
     scene.pool(&[4], "other");
@@ -291,20 +291,6 @@ fn a_witness_outside_the_zones_is_not_blamed_for_a_lack_of_nodes() {
     let command = TenancyCommand::SetTerms(VOLUME, Terms::default(), terms).into();
     let refusal = admission::zone_change(&scene.catalogue, &scene.seen(), VOLUME, &command).unwrap_err();
     assert!(refusal.to_string().contains("its zones (a)"), "{refusal}");
-}
-
-#[test]
-fn a_rebuild_that_has_only_the_node_of_the_witness_says_so() {
-    let mut scene = Scene::new(3, &[&[1]]);
-    scene.reach_count(2);
-    let witness: u8 = scene.witness_nodes()[0];
-    scene.lose(&[5 - witness]);
-    scene.settle();
-    let plan: String = scene.explain(VOLUME).plan;
-    assert!(
-        plan.contains(&format!("is n{witness}, which has the volume's witness")),
-        "{plan}"
-    );
 }
 
 #[test]
