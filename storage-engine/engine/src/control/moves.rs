@@ -136,7 +136,9 @@ async fn cancel(engine: &Engine, group: &Group<'_>) -> Result<(), Status> {
     // The largest count that the present members fulfil.
     let shape: Shape = Shape::of(&group.members);
     let reached: usize = match shape.witnesses {
-        0 => shape.data.saturating_sub(1) | 1,
+        0 if shape.data != WITNESS_COUNT || volume.replicas_wanted() != WITNESS_COUNT => {
+            shape.data.saturating_sub(1) | 1
+        }
         _ => WITNESS_COUNT,
     };
     let is_raised: bool = group.changes.moves.is_empty() && volume.replicas_wanted() > shape.data;

@@ -159,7 +159,7 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
         isolated: Some(engine.planning.isolated())
             .filter(|all| all.len() * 2 < catalogue.nodes.len())
             .unwrap_or_default(),
-        without_optional_moves: feature_gates::older_than(engine, catalogue, Feature::BinOnDemand)
+        outdated: feature_gates::older_than(engine, catalogue, Feature::BinOnDemand)
             .map(|node| node.id)
             .collect(),
         ..Observation::default()
