@@ -69,6 +69,8 @@ pub struct ReplicaReport {
     pub is_candidate: bool,
     /// A counter that rises as the replica receives log entries or a state transfer.
     pub progress: u128,
+    /// The offset up to which a clone is flattened.
+    pub filled_bytes: u64,
     /// Who has the volume attached.
     pub holder: Option<Holder>,
     /// On the leader, the members that are unreachable or lagging. Only the leader sees all of them at one instant.
@@ -159,6 +161,7 @@ impl ReplicaReport {
                 status.last.get(),
                 status.catch_up.map(|catch_up| catch_up.staged_blocks),
             ),
+            filled_bytes: status.filled_blocks.saturating_mul(BLOCK_BYTES),
             holder: Some(status.holder).filter(|holder| !holder.is_nobody()),
             backlogs: status
                 .backlogs

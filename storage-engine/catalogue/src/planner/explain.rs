@@ -138,6 +138,9 @@ impl Planner {
                 Some(_) => format!("need the fastest {needed} of {}", counting.join(", ")),
             },
         };
+        if let Some(stall) = self.findings.stalled.get(&group.id) {
+            explanation.plan += &format!("; {stall}");
+        }
         match about_difference(catalogue, group) {
             Some(standstill) => explanation.plan = standstill,
             None => explanation.add_rebuilds(catalogue, seen, group),

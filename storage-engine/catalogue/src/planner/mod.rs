@@ -15,6 +15,7 @@
 //! | `follow` | when a replica moves to the node that uses its volume |
 //! | `balance` | which replicas should move for balance, once none must |
 //! | `permits` | whether a node may go offline (drain approval) |
+//! | `stalls` | which admitted work is reported as making no progress |
 //! | `forecast`, [`admission`] | whether requested work can end |
 //! | `displacement` | which snapshot in the bin yields its slot to a new one, or to recovery points |
 //! | `explain`, `laggards`, `errors` | nothing: they describe these decisions to users |
@@ -44,6 +45,7 @@ mod optional;
 mod permits;
 mod second_copy;
 mod space;
+mod stalls;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -64,8 +66,8 @@ use crate::records::NodeRecord;
 
 /// The pause after a plan that found nothing to do. It is long because each plan polls every replica.
 const IDLE_PAUSE: Duration = Duration::from_secs(60);
-/// The pause between plans while a move off a filling disk is postponed, or a member of the meta group is lagging or
-/// unreachable. The meta group's spread is checked only while all members are healthy.
+/// The pause between plans while a move off a filling disk is postponed, a clone is flattened, or a member of the meta
+/// group is lagging or unreachable. The meta group's spread is checked only while all members are healthy.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The explanation for moves that make no progress because rebuilds are paused.
@@ -94,6 +96,8 @@ pub struct Findings {
     pub outage: Option<String>,
     /// Groups that need a membership change which is blocked, with the reason.
     pub waiting: BTreeMap<GroupId, String>,
+    /// Groups whose admitted work makes no progress, with what it waits for and the way out.
+    pub stalled: BTreeMap<GroupId, String>,
     /// For each node, how many of its replicas are lost or must leave, and have no disk to go to.
     pub unplaced: BTreeMap<NodeId, u32>,
     /// Former replicas whose disks are needed for one of the waiting groups.
@@ -127,6 +131,7 @@ pub struct Planner {
     moved: BTreeMap<GroupId, Duration>,
     /// The replicas that are catching up.
     laggards: laggards::Laggards,
+    stalls: stalls::Stalls,
     /// When the next plan is due if nothing has to move.
     next_plan: Duration,
     /// The nodes at the last plan. A changed zone, pool or disk may violate a placement rule, or allow one to be met.
@@ -173,7 +178,10 @@ impl Planner {
 
     /// Whether [`Self::plan`] may have something to do.
     pub fn is_plan_due(&self, catalogue: &Catalogue, now: Duration) -> bool {
-        now >= self.next_plan || self.nodes != catalogue.nodes || mandatory::is_any(catalogue)
+        now >= self.next_plan
+            || self.nodes != catalogue.nodes
+            || mandatory::is_any(catalogue)
+            || self.stalls.misses_clone(catalogue)
     }
 
     /// Records the progress of the replicas that are catching up, for [`Self::explain`].
@@ -189,6 +197,7 @@ impl Planner {
     /// Plans the moves that can begin now, and cancels those that are not needed any more.
     pub fn plan(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> Vec<Proposal> {
         self.note_progress(catalogue, seen, now);
+        self.findings.stalled = self.stalls.find(catalogue, seen, now);
         self.optional.observe(catalogue, seen, now);
         self.moved.extend(catalogue.moves().map(|(group, _)| (group, now)));
         self.moved.retain(|_, at| now < *at + self.settings.move_pause);
@@ -216,7 +225,7 @@ impl Planner {
         let is_idle = proposals.is_empty() && catalogue.groups().all(|group| !group.changes.is_under_way());
         self.findings.is_at_rest = may_balance && is_idle;
         let is_meta_whole: bool = catalogue.group(GroupId::META).is_none_or(|meta| seen.is_whole(&meta));
-        let longest: Duration = if is_meta_whole && !self.filling.is_postponed {
+        let longest: Duration = if is_meta_whole && !self.filling.is_postponed && !self.stalls.is_watching() {
             IDLE_PAUSE
         } else {
             RETRY_PAUSE

@@ -9,7 +9,7 @@ use crate::problems::{self, Severity};
 use crate::words;
 
 /// The most volumes that one problem's sentence names.
-const NAMED_MAX: usize = 3;
+pub(super) const NAMED_MAX: usize = 3;
 
 /// Something that is wrong now.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
@@ -62,7 +62,7 @@ impl Found {
         id: &str,
         verb: [&str; 2],
         volumes: impl Iterator<Item = &'a Volume>,
-        remark: fn(&Volume) -> String,
+        remark: impl Fn(&Volume) -> String,
     ) {
         let mut all: Vec<&Volume> = volumes.collect();
         all.sort_by_key(|volume| &volume.name);

@@ -6,6 +6,7 @@
 mod found;
 mod nodes;
 mod observation;
+mod obstacles;
 mod procedures;
 #[cfg(test)]
 mod tests;
@@ -13,14 +14,15 @@ mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_api::control::{IscsiPortal, Replica, Tenant, Volume, VolumeState};
+use cairn_api::control::{Finding, IscsiPortal, Tenant, Volume, VolumeState};
 use cairn_api::notes::copy_of;
 use cairn_api::quota::amount;
-use cairn_api::status::{MemberRole, VolumeHealth};
+use cairn_api::status::VolumeHealth;
 pub use found::Problem;
-use found::{Found, argument};
+use found::{Found, NAMED_MAX, argument};
 pub use nodes::full_in_s;
 pub use observation::{Observation, activity};
+use obstacles::FullDisks;
 
 use crate::problems;
 use crate::reports::fenced_primaries;
@@ -36,41 +38,17 @@ fn kept_versions(volume: &Volume) -> String {
     }
 }
 
-/// A remark that names the replicas which the leader cannot reach. A replica that campaigns although there is a leader
-/// answers on the control network, but does not hear from that leader.
-fn broken_links(volume: &Volume) -> String {
-    let is_cut_off = |replica: &&Replica| {
-        replica
-            .status
-            .as_ref()
-            .is_some_and(|own| own.role == MemberRole::Candidate)
-    };
-    let nodes: Vec<&str> = volume
-        .replicas
-        .iter()
-        .filter(is_cut_off)
-        .map(|replica| replica.node.as_str())
-        .collect();
-    match nodes.is_empty() || volume.leader.is_empty() {
-        true => String::new(),
-        false => format!(
-            " (no link from its leader on {} to {})",
-            volume.leader,
-            nodes.join(" or ")
-        ),
-    }
-}
-
 /// A cluster's problems, the most urgent first.
 pub fn diagnose(seen: &Observation) -> Vec<Problem> {
     let mut found = Found::default();
     let with = |holds: fn(&Volume) -> bool| seen.cluster.volumes.iter().filter(move |volume| holds(volume));
+    let full: FullDisks<'_> = FullDisks::of(&seen.cluster);
     let unavailable = with(|volume| volume.health == VolumeHealth::Unavailable && !volume.witness_full);
     found.add_volumes_with(
         "VolumesUnavailable",
         ["is unavailable", "are unavailable"],
         unavailable,
-        broken_links,
+        |volume| full.of_unavailable(volume),
     );
     let differing = with(|volume| !volume.set_aside_nodes.is_empty());
     found.add_volumes_with(
@@ -98,13 +76,10 @@ pub fn diagnose(seen: &Observation) -> Vec<Problem> {
         "VolumesDegraded",
         ["is degraded", "are degraded"],
         degraded,
-        broken_links,
+        obstacles::of_degraded,
     );
-    if let Some(first) = seen.health.waiting.first() {
-        let sentence = format!("Replicas cannot be placed as required: {}", first.text);
-        found.add("VolumesWaiting", sentence, &[]);
-    }
-    procedures::all(&mut found, seen);
+    blocked_work(&mut found, seen);
+    procedures::all(&mut found, seen, &full);
     for tenant in &seen.tenants {
         let high: Vec<String> = nearly_used(tenant, tenant.quota.iter().flat_map(|quota| &quota.limits));
         if !high.is_empty() {
@@ -127,6 +102,34 @@ pub fn diagnose(seen: &Observation) -> Vec<Problem> {
     }
     found.0.sort_by_key(|problem| problem.severity);
     found.0
+}
+
+/// The texts of the first findings, and how many more there are.
+fn listed(findings: &[Finding]) -> String {
+    let mut texts: Vec<String> = findings.iter().take(NAMED_MAX).map(|own| own.text.clone()).collect();
+    texts.extend((findings.len() > NAMED_MAX).then(|| format!("and {} more", findings.len() - NAMED_MAX)));
+    texts.join("; ")
+}
+
+/// Adds the work that the planner cannot begin, and the work that has begun and stands still.
+fn blocked_work(found: &mut Found, seen: &Observation) {
+    if !seen.health.waiting.is_empty() {
+        let sentence = format!(
+            "Replicas cannot be placed as required: {}",
+            listed(&seen.health.waiting)
+        );
+        found.add("VolumesWaiting", sentence, &[]);
+    }
+    if !seen.health.stalled.is_empty() {
+        let is_stalled = |volume: &&Volume| seen.health.stalled.iter().any(|own| own.volume == volume.name);
+        let first: Option<&Volume> = seen.cluster.volumes.iter().find(is_stalled);
+        let sentence = format!("Work has stalled: {}", listed(&seen.health.stalled));
+        found.add("WorkStalled", sentence, &[("VOLUME", first.map_or("", argument))]);
+        // The meta group and a deleted volume cannot be explained.
+        if let Some(problem) = found.0.last_mut().filter(|_| first.is_none()) {
+            problem.command = "cairn runbook WorkStalled".to_owned();
+        }
+    }
 }
 
 /// Describes each of these limits of which a tenant uses at least 80%. An unused limit of zero is a prohibition, and no problem.

@@ -9,6 +9,7 @@ use cairn_api::status::MemberRole;
 
 use super::found::{Found, argument};
 use super::observation::Observation;
+use super::obstacles::FullDisks;
 use crate::reports::{self, Replication, newest_report};
 use crate::words::span;
 
@@ -17,7 +18,7 @@ const UNCONFIRMED_S_MAX: u64 = 3 * 86_400;
 /// How long a volume's backups may stay unscrubbed. A backup at the start of every month stays within this.
 const UNSCRUBBED_S_MAX: u64 = 35 * 86_400;
 
-pub(super) fn all(found: &mut Found, seen: &Observation) {
+pub(super) fn all(found: &mut Found, seen: &Observation, full: &FullDisks<'_>) {
     let volumes = || {
         seen.cluster
             .volumes
@@ -41,7 +42,7 @@ pub(super) fn all(found: &mut Found, seen: &Observation) {
     if !seen.cluster.meta_leader.is_empty() {
         let verb: [&str; 2] = ["waits for a worker to restore it", "wait for a worker to restore them"];
         let stalled = volumes().filter(|volume| is_restore_stalled(volume, seen.unix_s));
-        found.add_volumes_with("RestoreStalled", verb, stalled, super::witnesses::paused_restore);
+        found.add_volumes_with("RestoreStalled", verb, stalled, |volume| full.of_restore(volume));
         unwatched(found, volumes(), seen.unix_s);
         for members in reports::copies(&seen.cluster.volumes) {
             copy(found, &members, seen.unix_s);

@@ -106,6 +106,9 @@ const FAULTS: &[(&str, Change)] = &[
     ("RestoreStalled", restore),
     ("RestoreStalled", |it| { restore(it); label(it, RESTORE_DUE.key(), "999"); }),
     ("RevertStalled", obstruct_revert),
+    ("WorkStalled", |it| it.health.stalled.push(finding("v"))),
+    ("WorkStalled", |it| it.health.stalled.push(finding(""))),
+    ("VolumesWaiting", |it| it.health.waiting.push(finding("v"))),
     ("CopyOverdue", |it| report(it, "CopyOverdue")),
     ("OperatorDown", |it| report(it, "OperatorDown")),
     ("DiagnosisIncomplete", |it| report(it, "OfALaterRelease")),
@@ -262,6 +265,13 @@ fn obstruct_revert(seen: &mut Observation) {
     });
 }
 
+fn finding(volume: &str) -> api::Finding {
+    api::Finding {
+        volume: volume.to_owned(),
+        text: format!("{volume} waits"),
+    }
+}
+
 fn quota(seen: &mut Observation, used: u64, limit: u64) {
     seen.tenants.push(api::Tenant {
         name: "shop".to_owned(),
@@ -306,6 +316,7 @@ fn commands_name_what_has_the_problem() {
         ("CertificateEnds", " engine/a "),
         ("FailoverUnfinished", "cairn copy promote TARGET/shop"),
         ("RevertStalled", "cairn volume revert v --cancel"),
+        ("WorkStalled", "cairn volume explain v"),
     ] {
         let found: Vec<Problem> = after(FAULTS.iter().find(|fault| fault.0 == id).unwrap().1);
         assert!(found[0].command.contains(words), "{found:?}");
@@ -344,6 +355,39 @@ fn a_broken_link_and_the_replica_that_a_restore_waits_for_are_named() {
             .contains("without the replica on b, a restore pauses"),
         "{paused:?}"
     );
+}
+
+#[test]
+fn a_volume_that_has_a_leader_and_a_quorum_and_does_not_serve_says_what_it_waits_for() {
+    let found: Vec<Problem> = after(|it| {
+        volume(it).health = "unavailable".to_owned();
+        for (node, disk_id, lacking_bytes) in [("a", "d0", Some(0)), ("b", "d1", Some(4096)), ("c", "d2", None)] {
+            volume(it).replicas.push(api::Replica {
+                node: node.to_owned(),
+                disk_id: disk_id.to_owned(),
+                witness: lacking_bytes.is_none(),
+                status: lacking_bytes.map(|lacking_bytes| api::ReplicaStatus {
+                    lacking_bytes,
+                    ..Default::default()
+                }),
+                ..Default::default()
+            });
+        }
+        disk(it).set_reported_condition(DiskCondition::Full);
+    });
+    for words in [
+        "v (the replica on b needs 4 KiB of free space",
+        "the witness on c does not answer",
+        "its disk on b is short of space",
+    ] {
+        assert!(found[0].sentence.contains(words), "{found:?}");
+    }
+}
+
+#[test]
+fn the_meta_group_hides_no_volume_that_waits() {
+    let found: Vec<Problem> = after(|it| it.health.waiting = ["", "v", "w", "x"].map(finding).into());
+    assert!(found[0].sentence.ends_with("v waits; w waits; and 1 more"), "{found:?}");
 }
 
 #[test]

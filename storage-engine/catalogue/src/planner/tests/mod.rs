@@ -13,6 +13,7 @@ mod promises;
 mod rebuilds;
 mod salvaged;
 mod second_copy;
+mod stalls;
 mod terms;
 mod witnesses;
 
