@@ -2322,6 +2322,9 @@ pub struct Health {
     /// Disks that still have replicas from before a salvage, whether or not their nodes are reachable.
     #[prost(message, repeated, tag = "14")]
     pub fenced: ::prost::alloc::vec::Vec<FencedReplicas>,
+    /// Volumes whose rebuild, move or flattening makes no progress, with the reasons. Limited to 100 entries.
+    #[prost(message, repeated, tag = "15")]
+    pub stalled: ::prost::alloc::vec::Vec<Finding>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -120,6 +120,7 @@ async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
         nodes: catalogue.nodes.values().map(node).collect(),
         outage: found.outage.clone().unwrap_or_default(),
         waiting: findings(catalogue, found.waiting.iter().take(WAITING_MAX)),
+        stalled: findings(catalogue, found.stalled.iter().take(WAITING_MAX)),
         moves,
         balance_moves: found.balance_moves,
         at_rest: found.is_at_rest && moves == 0,

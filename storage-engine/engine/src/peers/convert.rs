@@ -454,6 +454,7 @@ pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
         lacks_room: status.lacking_bytes > 0,
         is_candidate: status.role == MemberRole::Candidate,
         progress: ReplicaReport::progress(status.last, status.catch_up.map(|catch_up| catch_up.staged_blocks)),
+        filled_bytes: status.filled_bytes,
         holder: status.holder.parse().ok(),
         backlogs: status.backlogs.iter().map(backlog).collect(),
         is_slowing_writes: status.slowing_writes,
