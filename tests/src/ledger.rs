@@ -19,7 +19,7 @@ pub const BLOCK_BYTES_U64: u64 = 4096;
 const MARK: u64 = 0x6361_6972_6e2d_7477;
 
 /// The state of a region of blocks.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Ledger {
     seed: u64,
     first: u64,
@@ -87,6 +87,13 @@ impl Ledger {
     /// The write of `version` to `block` has no answer, and never will.
     pub fn leave_open(&mut self, block: u64, version: u64) {
         self.unsettled.entry(block - self.first).or_default().push(version);
+    }
+
+    /// The region has the content of `earlier` again, which is a clone of this ledger. No version is used twice, so a block that a
+    /// revert has missed is never taken for a later write.
+    pub fn revert_to(&mut self, earlier: &Self) {
+        self.settled.clone_from(&earlier.settled);
+        self.unsettled.clone_from(&earlier.unsettled);
     }
 
     /// Compares what was read from `block`; says what is wrong.
@@ -171,6 +178,21 @@ mod tests {
         assert!(ledger.check(3, &block(&ledger, 3, 1)).is_ok());
         assert!(ledger.check(3, &block(&ledger, 3, 2)).is_ok());
         assert!(ledger.check(3, &block(&ledger, 3, 1)).is_err());
+    }
+
+    #[test]
+    fn a_write_that_was_reverted_must_be_gone() {
+        let mut ledger = Ledger::new(7, 0, 10);
+        let earlier = ledger.clone();
+        let version = ledger.next_version();
+        ledger.acknowledge(3, version);
+        ledger.leave_open(4, version);
+        ledger.revert_to(&earlier);
+        for number in [3, 4] {
+            assert!(ledger.check(number, &block(&ledger, number, version)).is_err());
+            assert!(ledger.check(number, &[0; BLOCK_BYTES]).is_ok());
+        }
+        assert!(ledger.next_version() > version);
     }
 
     #[test]

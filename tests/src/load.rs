@@ -74,13 +74,18 @@ pub struct Load {
 impl Load {
     /// Connects and starts. The ledger says which blocks it may touch and what they hold.
     pub fn start(address: &Address, export: &str, ledger: Ledger, plan: Plan) -> Result<Self> {
-        let client = Client::connect(address, export)?;
+        Self::start_on(Client::connect(address, export)?, ledger, plan, 1)
+    }
+
+    /// Starts on a connection that exists, with requests of at least `blocks_min` blocks.
+    pub fn start_on(client: Client, ledger: Ledger, plan: Plan, blocks_min: u64) -> Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let answered = Arc::new(AtomicU64::new(0));
         let writes_left: Arc<AtomicU64> = Arc::new(AtomicU64::new(u64::MAX));
         let worker = Worker {
             client,
             plan,
+            blocks_min,
             random: mix(ledger.count() ^ u64::from(std::process::id())),
             busy: BTreeSet::new(),
             flights: BTreeMap::new(),
@@ -167,6 +172,7 @@ struct Flight {
 struct Worker {
     client: Client,
     plan: Plan,
+    blocks_min: u64,
     random: u64,
     /// Blocks with a request in flight. Nothing else touches them, so that the order of two writes is never in doubt.
     busy: BTreeSet<u64>,
@@ -213,7 +219,7 @@ impl Worker {
 
     /// A run of blocks that nothing in flight touches.
     fn pick(&mut self) -> (u64, u64) {
-        let blocks = 1 + self.draw(self.plan.blocks_max);
+        let blocks = self.blocks_min + self.draw(self.plan.blocks_max + 1 - self.blocks_min);
         let (first, count) = (self.outcome.ledger.first(), self.outcome.ledger.count());
         loop {
             let at = first + self.draw(count - blocks + 1);
