@@ -373,6 +373,17 @@ impl<'a> Director<'a> {
         Ok(true)
     }
 
+    /// Pauses an engine that runs, and says whether it did. Otherwise it could reuse a segment, or write a checkpoint, between the
+    /// choice of a block and its corruption.
+    fn hold_still(&mut self, engine: usize) -> Result<bool> {
+        let is_up: bool = self.processes[engine] == Process::Up;
+        if is_up {
+            self.cluster.engines[engine].pause()?;
+            self.processes[engine] = Process::Paused;
+        }
+        Ok(is_up)
+    }
+
     fn rot(&mut self, active: &Active) -> Result<bool> {
         let engine = self.plan.damaged;
         let disk = self.cluster.engines[engine].config.disks[0].clone();
@@ -382,7 +393,11 @@ impl<'a> Director<'a> {
         }
         let count = usize::try_from(1 + active.amount % ROT_BLOCKS_MAX)?;
         self.stage.has_rot.store(true, std::sync::atomic::Ordering::SeqCst);
+        let is_paused_here: bool = self.hold_still(engine)?;
         let changed = damage::rot(&disk, count, &mut self.rng)?;
+        if is_paused_here {
+            self.resume(engine)?;
+        }
         self.figures.rotted += changed;
         self.tell(&format!("{changed} payload blocks of {} corrupted", disk.display()));
         if was_up {
@@ -398,7 +413,11 @@ impl<'a> Director<'a> {
             self.kill(&[engine])?;
         }
         let disk = self.cluster.engines[engine].config.disks[0].clone();
+        let is_paused_here: bool = self.hold_still(engine)?;
         let Some(sequence) = damage::break_log(&disk, &mut self.rng)? else {
+            if is_paused_here {
+                self.resume(engine)?;
+            }
             self.start(engine)?;
             return Ok(false);
         };
