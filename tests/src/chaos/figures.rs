@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::features::Event;
 use super::plan::Kind;
 use super::stage::Stage;
 
@@ -68,6 +69,8 @@ pub struct Figures {
     pub filled: u64,
     /// Replicas that were read whole, each as its volume's leader, and found equal to the history and to each other.
     pub replicas: u64,
+    /// What happened beside the recorded load.
+    pub(super) events: BTreeMap<Event, u64>,
 }
 
 impl Figures {
@@ -125,9 +128,23 @@ impl Figures {
         Kind::ALL.into_iter().map(of).collect()
     }
 
+    /// What happened beside the recorded load and how often, also what never did.
+    fn by_event(&self) -> [(&'static str, u64); Event::ALL.len()] {
+        Event::ALL.map(|(event, name)| (name, self.events.get(&event).copied().unwrap_or(0)))
+    }
+
+    /// The faults and events that never happened.
+    pub fn missing(&self) -> Vec<&'static str> {
+        let kinds = self.by_kind().into_iter();
+        let all = kinds
+            .map(|(kind, of_kind)| (kind.name(), of_kind.injected))
+            .chain(self.by_event());
+        all.filter(|(_, times)| *times == 0).map(|(name, _)| name).collect()
+    }
+
     /// The figures that are no table, a line each.
     pub fn lines(&self) -> Vec<String> {
-        vec![
+        let mut lines: Vec<String> = vec![
             format!(
                 "{} rounds in {:.0} s: {} faults, {} requests checked ({} writes acknowledged, {} reads of {} sectors)",
                 self.rounds,
@@ -151,7 +168,9 @@ impl Figures {
                 self.filled,
                 self.longest_wait.as_secs_f64()
             ),
-        ]
+        ];
+        lines.extend(self.by_event().map(|(name, times)| format!("{times:>8} {name}")));
+        lines
     }
 
     /// All of it for a program.
@@ -174,6 +193,7 @@ impl Figures {
             "seconds": self.took.as_secs(),
             "faults": self.faults(),
             "faults_by_kind": kinds,
+            "events": BTreeMap::from(self.by_event()),
             "requests_checked": self.requests(),
             "writes_acknowledged": self.writes,
             "reads_checked": self.reads,
@@ -204,4 +224,21 @@ fn recovery(stage: &Stage, windows: &[Window], ended: &Window) -> Option<Duratio
 
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_skipped_fault_and_an_event_that_never_happened_are_missing() {
+        let mut figures = Figures::default();
+        for kind in Kind::ALL {
+            figures.count(kind, kind != Kind::Clog);
+        }
+        for (event, _) in Event::ALL {
+            figures.events.insert(event, u64::from(event != Event::Revert));
+        }
+        assert_eq!(figures.missing(), [Kind::Clog.name(), "reverts verified"]);
+    }
 }

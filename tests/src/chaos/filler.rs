@@ -13,7 +13,7 @@ use crate::nbd::{Address, Client, Command, Dialect, wire};
 use crate::net::Fabric;
 use crate::wait;
 
-const VOLUME: &str = "filler";
+pub(super) const VOLUME: &str = "filler";
 /// Larger than any disk of a round: thin, so that it costs nothing before it is written.
 const BYTES: u64 = 64 << 30;
 /// Bytes of one write.

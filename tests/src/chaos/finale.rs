@@ -13,6 +13,7 @@ use cairn_history::register::History;
 use super::client::{stamped, stamps_in};
 use super::director::{Director, Process};
 use super::load::Load;
+use super::neighbours::Neighbours;
 use super::stage::{Stage, Volume};
 use crate::cluster::Cluster;
 use crate::nbd::Client;
@@ -36,8 +37,9 @@ const REPAIRED: &str = "cairn_blocks_repaired_total";
 const FILL_MAX: Duration = Duration::from_secs(20);
 
 /// Heals, ends the load and checks everything.
-pub(super) fn finish(director: &mut Director<'_>, load: Load) -> Result<()> {
+pub(super) fn finish(director: &mut Director<'_>, load: Load, mut neighbours: Neighbours) -> Result<()> {
     director.heal()?;
+    neighbours.wind_down()?;
     let full = director.filler.take().and_then(|filler| {
         let (engine, is_full) = filler.finish(FILL_MAX);
         director.figures.filled += u64::from(is_full);
@@ -79,12 +81,13 @@ pub(super) fn finish(director: &mut Director<'_>, load: Load) -> Result<()> {
         let repaired = page.sum(REPAIRED).with_context(|| format!("no metric {REPAIRED}"))?;
         director.figures.repaired += whole_number(repaired);
     }
-    Ok(())
+    neighbours.finish(&mut director.figures)
 }
 
 /// Restarts the engines with leadership that follows writers, which the comparison needs.
 fn let_leadership_follow(director: &mut Director<'_>, engines: &[usize]) -> Result<()> {
     for engine in engines {
+        director.stage.end_life(*engine);
         let engine = &mut director.cluster.engines[*engine];
         engine.kill()?;
         engine.config.move_leadership = true;

@@ -6,12 +6,16 @@
 //! and a last check. Engines are killed, stopped, restarted; cut off from peers or clients, both ways or one way; links lose
 //! packets or clog; disks are filled and corrupted; volumes change hands with requests in flight.
 //!
+//! Beside that load, a bystander volume writes 1 MiB requests throughout. The seed also draws the round's features: a witness, clones,
+//! reverts, nearly full disks, clients that stall, and volumes without a quorum (see `neighbours`).
+//!
 //! # What is checked
 //! - Every answer that any client ever got goes through the history that also judges the simulator: per sector, no
 //!   acknowledged write is lost, no value is seen that could not be there, none is seen and then gone.
 //! - No engine exits unexpectedly. One whose log was corrupted refuses its disk by name, and stays out.
 //! - Once everything is healed each volume serves again in bounded time, and no request stays without an answer.
 //! - In the end every replica, as the leader of its volume, returns exactly what the history says, and all the same.
+//! - The bystander is served while other volumes are blocked. Every snapshot, clone and revert ends, with the content that was acknowledged.
 //!
 //! # What is not
 //! The plan follows from the seed, but real time does not: the same seed does the same things to the engines, yet not at the
@@ -21,10 +25,12 @@
 mod client;
 mod damage;
 mod director;
+mod features;
 mod figures;
 mod filler;
 mod finale;
 mod load;
+mod neighbours;
 pub mod pauses;
 mod plan;
 mod recorder;
@@ -53,8 +59,10 @@ pub struct Options {
     pub rounds: u64,
     /// How long to go on instead. At least one round is run, and none is begun that could not end in time.
     pub time: Option<Duration>,
-    /// How long each round has its faults.
+    /// How long each round has its blockade and then its faults. The faults get at least two thirds of it.
     pub round: Duration,
+    /// For how long volumes stay without a quorum at most, besides the time that it takes to see the others served.
+    pub outage_max: Duration,
     /// Whether what happened is told of rounds in which nothing was wrong, too.
     pub story: bool,
 }
@@ -66,6 +74,7 @@ impl Default for Options {
             rounds: 3,
             time: None,
             round: Duration::from_secs(45),
+            outage_max: Duration::ZERO,
             story: false,
         }
     }

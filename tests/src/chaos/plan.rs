@@ -4,10 +4,13 @@
 //! disks is chosen once a round and happens to one engine only: every acknowledged block keeps at least one good copy, and
 //! with the other two engines a quorum. So whatever is lost, Cairn lost it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
 use cairn_history::rng::Rng;
+
+use super::features::Feature;
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -188,6 +191,18 @@ pub(super) struct Plan {
     pub(super) keeps_leadership: bool,
     /// Engines speak TLS with each other.
     pub(super) is_certified: bool,
+    pub(super) features: BTreeSet<Feature>,
+}
+
+impl Plan {
+    pub(super) fn has(&self, kind: Kind) -> bool {
+        self.episodes.iter().any(|episode| episode.kind == kind)
+    }
+
+    /// Whether a disk may become full.
+    pub(super) fn is_short_of_space(&self) -> bool {
+        self.has(Kind::FillDisk) || self.features.contains(&Feature::NearlyFull)
+    }
 }
 
 /// Draws a round of so many engines and volumes; nothing begins in its last seconds.
@@ -230,7 +245,17 @@ pub(super) fn draw(seed: u64, length: Duration, engines: usize, volumes: usize) 
         episodes.push(episode);
         episodes.sort_by_key(|episode| episode.at);
     }
+    let mut features: BTreeSet<Feature> = Feature::draw(seed);
+    if lasting == Some(Kind::FillDisk) {
+        // That fault is about one full disk beside two with free space.
+        features.remove(&Feature::NearlyFull);
+    }
+    if features.contains(&Feature::Witness) {
+        // While one of two replicas is being rebuilt, the corrupted block might be the only copy.
+        episodes.retain(|episode| episode.kind != Kind::Rot);
+    }
     Plan {
+        features,
         episodes,
         damaged,
         keeps_leadership,
@@ -275,8 +300,6 @@ fn one(rng: &mut Rng, kind: Kind, at: Duration, engines: usize, volumes: usize) 
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     const ROUND: Duration = Duration::from_secs(45);

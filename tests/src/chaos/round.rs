@@ -8,9 +8,11 @@ use anyhow::{Context, Result};
 
 use super::Options;
 use super::director::Director;
+use super::features::Feature;
 use super::figures::Figures;
 use super::finale;
 use super::load::Load;
+use super::neighbours::Neighbours;
 use super::plan::{self, Kind, Plan};
 use super::stage::{Stage, Volume};
 use crate::binaries::Binaries;
@@ -24,8 +26,10 @@ pub(super) const ENGINES: usize = 3;
 const VOLUMES: usize = 2;
 /// Small, so that blocks are written again and again while faults are at work.
 const VOLUME_BLOCKS: u64 = 1024;
-/// Room for all that a round writes: space is not reclaimed yet.
+/// Several times what the volumes of a round store.
 const DISK_BYTES: u64 = 768 << 20;
+/// Disks that are to be nearly full are small, so that filling them takes seconds.
+const SMALL_DISK_BYTES: u64 = 192 << 20;
 /// How often a line of progress is told.
 const TELL_PERIOD: Duration = Duration::from_secs(10);
 /// Stalls of at least this are told among the faults.
@@ -42,19 +46,19 @@ pub(super) fn run(
     figures: &mut Figures,
     tell: &mut (impl FnMut(&str) + Send),
 ) -> Result<()> {
-    let length = options.round;
-    let plan = plan::draw(seed, length, ENGINES, VOLUMES);
-    let cluster_options = ClusterOptions {
-        engines: ENGINES,
-        disk_bytes: DISK_BYTES,
-        fabric: Some(Arc::clone(fabric)),
-        keep_leadership: (0..ENGINES).filter(|_| plan.keeps_leadership).collect(),
-        is_certified: plan.is_certified,
-        buffers: None,
-        ..ClusterOptions::default()
-    };
-    let (mut cluster, freezer) = start(binaries, &cluster_options, &plan)?;
-    let stage = Arc::new(set_up(fabric, &cluster)?);
+    let plan = plan::draw(seed, options.round, ENGINES, VOLUMES);
+    tell(&format!("seed {seed} has the features {:?}", plan.features));
+    let (mut cluster, freezer) = start(binaries, fabric, &plan)?;
+    let volumes: Vec<Volume> = create_volumes(&cluster)?;
+    let began: Instant = Instant::now();
+    let neighbours: Neighbours = Neighbours::start(&mut cluster, &plan, seed, options.outage_max).map_err(|error| {
+        cluster.keep_files();
+        error.context(cluster.story())
+    })?;
+    let length: Duration = options.round.saturating_sub(began.elapsed()).max(options.round * 2 / 3);
+    let gateways = cluster.engines.iter().map(Engine::nbd_tcp).collect();
+    let stage = Arc::new(Stage::new(Arc::clone(fabric), gateways, volumes));
+    neighbours.expect_faults(&stage);
     let load = Load::start(&stage, seed)?;
     let mut director = Director::new(&stage, &mut cluster, &plan, seed);
     director.freezer = freezer;
@@ -71,9 +75,9 @@ pub(super) fn run(
                 told = Instant::now();
                 tell(&progress(seed, figures, director));
             }
-            Ok(())
+            neighbours.check()
         })
-        .and_then(|()| finale::finish(&mut director, load));
+        .and_then(|()| finale::finish(&mut director, load, neighbours));
     *figures = std::mem::take(&mut director.figures);
     figures.rounds += 1;
     figures.take(&stage, &director.windows);
@@ -93,27 +97,37 @@ pub(super) fn run(
 }
 
 /// Starts a cluster. If a disk is to hang, it is on a filesystem of its own.
-fn start(binaries: &Binaries, options: &ClusterOptions, plan: &Plan) -> Result<(Cluster, Option<Freezer>)> {
-    let mut cluster: Cluster = Cluster::prepare(binaries, options)?;
+fn start(binaries: &Binaries, fabric: &Arc<Fabric>, plan: &Plan) -> Result<(Cluster, Option<Freezer>)> {
+    let is_small: bool = plan.features.contains(&Feature::NearlyFull);
+    let disk_bytes: u64 = if is_small { SMALL_DISK_BYTES } else { DISK_BYTES };
+    let options: ClusterOptions = ClusterOptions {
+        engines: ENGINES,
+        disk_bytes,
+        fabric: Some(Arc::clone(fabric)),
+        keep_leadership: (0..ENGINES).filter(|_| plan.keeps_leadership).collect(),
+        is_certified: plan.is_certified,
+        buffers: plan.features.contains(&Feature::SmallBuffers).then_some("16MiB"),
+        ..ClusterOptions::default()
+    };
+    let mut cluster: Cluster = Cluster::prepare(binaries, &options)?;
     let mut freezer: Option<Freezer> = None;
-    if plan.episodes.iter().any(|episode| episode.kind == Kind::HangDisk) {
+    if plan.has(Kind::HangDisk) {
         let at: PathBuf = cluster.dir().join("frozen");
         freezer = Some(Freezer::mount(&at, DISK_BYTES * 5 / 4)?);
         cluster.engines[0].config.disks = vec![at.join("disk")];
     }
-    cluster.found(DISK_BYTES)?;
+    cluster.found(disk_bytes)?;
     Ok((cluster, freezer))
 }
 
-fn set_up(fabric: &Arc<Fabric>, cluster: &Cluster) -> Result<Stage> {
+fn create_volumes(cluster: &Cluster) -> Result<Vec<Volume>> {
     let mut volumes = Vec::new();
     for number in 0..VOLUMES {
         let name = format!("v{number}");
         cluster.create_volume(&name, VOLUME_BLOCKS * 4096)?;
         volumes.push(Volume::new(name, VOLUME_BLOCKS, number % ENGINES));
     }
-    let gateways = cluster.engines.iter().map(Engine::nbd_tcp).collect();
-    Ok(Stage::new(Arc::clone(fabric), gateways, volumes))
+    Ok(volumes)
 }
 
 /// What happened, with the stalls among the faults, in the order of time.
