@@ -3,11 +3,14 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use cairn_support::apt::{self, GCC, IPROUTE, NFTABLES, UTIL_LINUX};
 use cairn_support::{product, table, write_json};
 use cairn_tests::chaos::{self, Figures};
 use clap::Args;
+
+/// Long enough for the timeouts of clients and connections to expire meanwhile.
+const OUTAGE_MAX: Duration = Duration::from_secs(45);
 
 /// What `cargo xtask faults` takes.
 #[derive(Debug, Args)]
@@ -29,8 +32,11 @@ pub(crate) struct Options {
     /// Writes the figures to this file, as a JSON object.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    /// Fails if a kind of fault, or an event that the run counts, never happened.
+    #[arg(long)]
+    complete: bool,
     /// Instead of rounds: their kills and stops on one cluster that Prometheus watches. Fails if an alert fires.
-    #[arg(long, conflicts_with_all = ["json", "story"])]
+    #[arg(long, conflicts_with_all = ["json", "story", "complete"])]
     alerts: bool,
 }
 
@@ -47,12 +53,20 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let wanted = chaos::Options {
         seed: options.seed,
         time: Some(time),
+        outage_max: OUTAGE_MAX,
         story: options.story,
         ..chaos::Options::default()
     };
     let figures = chaos::run(&binaries, &wanted, tell)?;
     print(&figures);
-    write_json(options.json.as_deref(), &figures.to_json())
+    write_json(options.json.as_deref(), &figures.to_json())?;
+    let missing: Vec<&str> = figures.missing();
+    ensure!(
+        !options.complete || missing.is_empty(),
+        "the run had none of these: {}",
+        missing.join("; ")
+    );
+    Ok(())
 }
 
 fn print(figures: &Figures) {

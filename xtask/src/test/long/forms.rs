@@ -67,7 +67,7 @@ pub(in crate::test) const FORMS: &[Check] = &[
     tests(Part::Backups, "sleep", "backups", &["sleep::"]).needs(&[Clients, S3]).environment(&[("CAIRN_SLEEPS", "50")]),
     tests(Part::Backups, "copy-failovers", "backups", &["failovers::"]).needs(&[Clients, S3]).environment(&[("CAIRN_EVERY_STEP", "1")]),
     tests(Part::Csi, "freezes", "csi", &["freeze::frozen_snapshots"]).needs(&[Clients]).environment(&[("CAIRN_FREEZES", "200")]),
-    form(Part::Chaos, "chaos", Program("xtask", &["faults", "--minutes", "20"])).fresh_seed("--seed").needs(&[Clients]).starts(WITH_DRIVER),
+    form(Part::Chaos, "chaos", Program("xtask", &["faults", "--minutes", "60", "--complete"])).fresh_seed("--seed").needs(&[Clients]).starts(WITH_DRIVER),
     form(Part::Lifecycle, "lifecycle", Program(LIFECYCLE, &["lifecycle", "--seeds", "200"]))
         .fresh_seed("--start").needs(&[Clients]).starts(WITH_DRIVER),
     form(Part::Lifecycle, "lifecycle-mutants", Program(LIFECYCLE, &["lifecycle", "--mutants", "--examples"])).needs(&[Clients]).starts(WITH_DRIVER),
