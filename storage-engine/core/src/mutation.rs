@@ -120,8 +120,11 @@ mutations! {
         "A witness accepts to go on alone.";
         caught by "a salvage that succeeds without the volume's data".
     RenewsBesideWitness, "renews-beside-witness":
-        "A data replica without space discards its state while a witness relies on it.";
-        caught by "a voter beside a witness that has discarded its data".
+        "A data replica without space discards its state for the offer of a witness, which relies on that state.";
+        caught by "a replica that has discarded its data while only a witness could feed it".
+    RenewalAwaitsDemotion, "renewal-awaits-demotion":
+        "A data replica without space keeps its state until it is demoted, which needs the witness.";
+        caught by "a volume that commits nothing although both of its data replicas run".
     WitnessForgetsTrims, "witness-forgets-trims":
         "A trim leaves no tombstone in a witness's map.";
         caught by "trimmed data that is back after a data replica caught up from the witness".

@@ -97,7 +97,7 @@ pub struct RaftMessage {
     pub index: LogIndex,
     pub commit: LogIndex,
     /// In a leader's message to a witness: the term of the last entry that all data replicas have, whose index is in
-    /// `reject_hint`. In a data replica's heartbeat response: 1 if it asks to be demoted.
+    /// `reject_hint`. In a data replica's heartbeat response: 1 if it asks to be demoted, as those of 0.1.0 do.
     pub commit_term: Term,
     pub reject: bool,
     pub reject_hint: LogIndex,

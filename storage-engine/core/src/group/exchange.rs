@@ -235,6 +235,7 @@ impl Group {
                     wire.stamp_ns = self.heard.stamp_ns;
                 }
             }
+            RaftKind::RequestPreVoteResponse => self.catch_up.tell_floor(&self.map, &mut wire),
             RaftKind::TimeoutNow => self.lease.revoke(context.seeded),
             _ => {}
         }

@@ -239,7 +239,7 @@ impl BlockMap {
 
 /// The address prefixes that a later transfer can skip: the one that this transfer has staged, and the two longest
 /// earlier ones that extend beyond it.
-fn known_after(Transfer { staged, earlier, .. }: &Transfer) -> [Prefix; 3] {
+pub(super) fn known_after(Transfer { staged, earlier, .. }: &Transfer) -> [Prefix; 3] {
     let [shortest, middle, longest]: [Prefix; 3] = *earlier;
     let middle: Prefix = if middle == longest { shortest } else { middle };
     [*staged, middle, longest].map(|prefix| if prefix.end > staged.end { prefix } else { *staged })

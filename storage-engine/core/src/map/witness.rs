@@ -18,16 +18,21 @@
 //! moves its predecessor to the newest snapshot that is older than itself. Versions that were not sent are visible at no time, so they
 //! would have been garbage. Filled blocks come last, because [`super::fill`] gives the same result at any time while trims leave
 //! tombstones. The only difference to a replica that has applied the entries is a tombstone for a hole, below the fill position.
+//!
+//! A replica that has discarded its own state in the middle of a transfer has no single `have`. But each of the transfer's prefixes is
+//! the volume at one index, with all snapshots that outlive it, so the changes since that index are merged there in the same way. That
+//! excludes clones, whose map then has forgotten its fill position.
 
 use std::ops::Range;
 
 use cairn_api::ids::LogIndex;
 use cairn_format::entry::EntryId;
-use cairn_format::transfer::END;
+use cairn_format::transfer::{END, Prefix};
 use cairn_format::volume_state::VolumeState;
 
 use super::leaf::{Content, LEAF_SLOTS, Piece};
 use super::restage::{LEAF_COST, part_of};
+use super::transfer::known_after;
 use super::volume::{Heir, slots_of};
 use super::{BlockMap, DiskRun, Mismatch, Missing, StagedRow};
 
@@ -135,6 +140,22 @@ impl BlockMap {
             transfer.target() == Some(state.last())
                 && earlier.all(|prefix| prefix.mark == transfer.have || prefix.end <= transfer.staged.end)
         })
+    }
+
+    /// Whether a witness's changes from `mirrored` up to `state` complete a map whose own state was discarded.
+    pub(crate) fn may_complete(&self, mirrored: LogIndex, state: &VolumeState) -> bool {
+        let Some(transfer) = self.transfer().filter(|transfer| transfer.rollback.is_none()) else {
+            return false;
+        };
+        let (from, prefixes): (u64, [Prefix; 3]) = match transfer.target() == Some(state.last()) {
+            true => (transfer.staged.end, transfer.earlier),
+            false => (0, known_after(transfer)),
+        };
+        // With three different prefixes, a fourth may have been forgotten.
+        let is_exact: bool = prefixes[0] == prefixes[1] || prefixes[1] == prefixes[2];
+        let is_newest: bool = transfer.staged.mark == transfer.birth_max && transfer.birth_max <= state.index;
+        let is_covered = |prefix: &Prefix| prefix.end <= from || prefix.mark >= mirrored;
+        is_exact && is_newest && prefixes.iter().all(is_covered) && self.may_stage(transfer.have, state)
     }
 
     /// As [`Self::stage_leaf`], but `rows` are only what has changed since the replica's own state.

@@ -53,6 +53,7 @@ mod paging;
 mod points;
 mod promise;
 mod recorded_loss;
+mod renewal;
 mod repair;
 mod restore;
 mod scrub;

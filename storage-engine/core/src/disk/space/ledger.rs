@@ -3,7 +3,8 @@
 //!
 //! # Capacity
 //! *Held* blocks are the live ones, the growth that state transfers have reserved, and the charge for the block maps beyond their
-//! allowance, less the surplus that transfers can give back (`group::catch_up::space`). Nothing that grows is admitted beyond the
+//! allowance, less the surplus that transfers lend because they can give it back (`group::catch_up::space`). They are asked for it at
+//! the end of the overdraft, and nothing more is lent until it is back. Nothing that grows is admitted beyond the
 //! capacity. A disk that holds more is *in debt*: it admits no growth, and still serves reads, overwrites, trims and deletions.
 //!
 //! # Free segments
@@ -51,8 +52,10 @@ const SHARED_HEADROOM_BLOCKS: u64 = 4 * ENTRY_BLOCKS_MAX as u64;
 pub(crate) struct Booking {
     /// Blocks that are charged, but not received yet.
     pub(crate) reserved_blocks: u64,
-    /// Blocks that are live, but not charged.
+    /// Blocks that are live only until the transfer ends.
     pub(crate) surplus_blocks: u64,
+    /// The part of the surplus that is not charged, because it can be given back earlier.
+    pub(crate) lent_blocks: u64,
 }
 
 /// The limits that follow from the disk's geometry, and the reservations against them.
@@ -149,6 +152,7 @@ impl Ledger {
         }
         self.booked.reserved_blocks = self.booked.reserved_blocks + booking.reserved_blocks - before.reserved_blocks;
         self.booked.surplus_blocks = self.booked.surplus_blocks + booking.surplus_blocks - before.surplus_blocks;
+        self.booked.lent_blocks = self.booked.lent_blocks + booking.lent_blocks - before.lent_blocks;
     }
 
     pub(crate) const fn has_surplus(&self) -> bool {
@@ -265,8 +269,15 @@ impl DiskContext {
 
     /// The blocks that count against the disk's capacity.
     const fn held_blocks(&self) -> u64 {
-        self.live_blocks() + self.charged_blocks() + self.ledger.booked.reserved_blocks
-            - self.ledger.booked.surplus_blocks
+        self.live_blocks() + self.charged_blocks() + self.ledger.booked.reserved_blocks - self.ledger.booked.lent_blocks
+    }
+
+    /// The blocks that transfers have lent and were asked for, but have not given back yet.
+    fn recalled_blocks(&self) -> u64 {
+        match self.ledger.booked.lent_blocks {
+            lent @ 1.. if self.is_beyond_capacity(true) => lent,
+            _ => 0,
+        }
     }
 
     /// The blocks of capacity that the maps are charged.
@@ -316,7 +327,7 @@ impl DiskContext {
             room_blocks: self
                 .ledger
                 .capacity_blocks
-                .saturating_sub(self.held_blocks() + self.log.waiting_blocks()),
+                .saturating_sub(self.held_blocks() + self.recalled_blocks() + self.log.waiting_blocks()),
         }
     }
 

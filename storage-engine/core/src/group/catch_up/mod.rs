@@ -366,8 +366,8 @@ impl Group {
     }
 
     /// A witness offers only the changes since the last entry that the data replicas share. The receiver must have
-    /// applied that entry, and have staged no other state. Returns whether the offer can be taken, and adds the
-    /// blocks that the receiver keeps to the offer's block count.
+    /// applied that entry and have staged no other state, or else have been renewed in place since. Returns whether the
+    /// offer can be taken, and adds the blocks that the receiver keeps to the offer's block count.
     fn prepare_for_changes(&mut self, context: &mut DiskContext, offer: &mut CatchUpOffer) -> bool {
         let Some(mirrored) = offer.mirrored else { return true };
         if self.applied.index() < mirrored.index.get() && self.log_covers(mirrored) {
@@ -375,7 +375,7 @@ impl Group {
             self.drive(context);
         }
         if self.applied.index() < mirrored.index.get() {
-            return false;
+            return self.transfers().admit_completion(mirrored.index, offer);
         }
         self.transfers().admit_changes(context, offer)
     }

@@ -51,7 +51,7 @@ impl Receiver {
         }
     }
 
-    /// The request for the next range of the state, with an empty window; `None` if everything has been received.
+    /// The request for the next range of the state, with an empty window; `None` if nothing is to be asked.
     fn request(&mut self, context: &DiskContext, transfer: &Transfer) -> Option<CatchUpRequest> {
         let at: u64 = Some(self.batches.end().unwrap_or(transfer.staged.end)).filter(|at| *at != END)?;
         let known: Prefix = transfer
@@ -62,6 +62,10 @@ impl Receiver {
                 end: (at / LEAF_SLOTS + 1) * LEAF_SLOTS,
                 ..Prefix::default()
             });
+        // Only a stream stops where the map's age changes, and nothing would show that changes were left out after that.
+        if self.offer.mirrored.is_some() && known.end != END && !context.links.serves_streams(self.source) {
+            return None;
+        }
         self.stream_last += 1;
         Some(CatchUpRequest {
             group: self.offer.group,

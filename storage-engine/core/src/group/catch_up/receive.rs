@@ -82,6 +82,14 @@ impl Transfers<'_> {
         true
     }
 
+    /// Whether a witness's changes complete a map that is being renewed in place. They replace blocks as they come, so
+    /// the transfer keeps its charge.
+    pub(super) fn admit_completion(&self, mirrored: LogIndex, offer: &mut CatchUpOffer) -> bool {
+        let held_blocks: u64 = self.map.transfer().map_or(0, |transfer| transfer.held_blocks);
+        offer.blocks = offer.blocks.max(held_blocks);
+        self.catch_up.floor.is_some() && self.spec.base.is_none() && self.map.may_complete(mirrored, &offer.state)
+    }
+
     /// Continues the transfer of the offered state, or begins it. `have` is the applied index, unless entries wait to change the map.
     /// Returns `false` if the offer is older than the one that is being received.
     pub(super) fn take_offer(
@@ -99,7 +107,9 @@ impl Transfers<'_> {
                     receiver.in_full &= offer.mirrored.is_none();
                     (receiver.offer, receiver.source, receiver.is_gone) = (offer, disk, false);
                     receiver.heard = context.now;
-                    self.admission.lacks_nothing(context, self.spec.group);
+                    if !self.catch_up.is_crowded_out {
+                        self.admission.lacks_nothing(context, self.spec.group);
+                    }
                 }
             }
             Some(receiver) if (receiver.offer.term, receiver.offer.state.index) > (offer.term, state.index) => {

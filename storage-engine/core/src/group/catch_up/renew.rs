@@ -10,8 +10,20 @@
 //! acknowledge `s`. The quorum that did excludes it, and has everything up to `s`. Nor did it acknowledge a committed entry after `s`,
 //! or its log would match the committed log through `s`. So no quorum depends on this disk.
 //!
-//! That quorum may include a witness, which relies on this replica for everything mirrored. So a voter beside a witness first has
-//! itself demoted, and nobody discards its state for a witness's offer.
+//! # Beside a witness
+//! That quorum may include a witness, which relies on the data replicas for everything mirrored. A data replica that offers a state has
+//! all of it on its disk. A witness does not, so nobody discards anything for a witness's offer.
+//!
+//! The replica stays a voter. A demotion would protect no block, and the volume would then stop for good with its witness: neither a
+//! demotion nor a promotion commits without that. As a voter, the replica makes a quorum with the leader as soon as it has the state.
+//!
+//! The leader may be lost half way. So the replica renews in place where it can, which drops only versions that later entries have
+//! replaced. Each address then has the volume as of the offered state or as of the replica's own. The witness has all changes since
+//! either, and completes the map (`map::witness`). For that it must have applied the offered state's last entry, so the replica's
+//! answers to candidates say that this is committed. Until a data replica leads again, the replica keeps what it has.
+//!
+//! Otherwise the volume waits for the leader's disk, and a salvage refuses the half-replaced replica, which shows no state that ever
+//! existed. That is so without the witness, for a clone, and if the replica had to start empty.
 //!
 //! # Why elections stay safe
 //! - The replica keeps its term and vote, so it still votes once per term.
@@ -80,18 +92,35 @@ impl Transfers<'_> {
         let own = self.map.space().stored();
         let is_hopeless = offer.blocks > room && own > 0;
         let fits = offer.blocks <= room + own;
-        self.catch_up.is_crowded_out && is_hopeless && fits && !mutated!(context.seeded, NeverRenewed)
+        // A witness can complete only what is renewed in place, and a disk within its capacity can begin that.
+        let tries_in_place: bool = has_witness(&offer.state.voters) && !context.is_beyond_capacity(false);
+        let is_due: bool = self.catch_up.is_crowded_out && is_hopeless && fits && !tries_in_place;
+        let is_hasty: bool = mutated!(context.seeded, RenewsBesideWitness)
+            && offer.mirrored.is_some()
+            && self.admission.is_lacking()
+            && own > 0;
+        (is_due && !mutated!(context.seeded, NeverRenewed)) || is_hasty
     }
 }
 
-/// Whether the group can do without this replica's data. If a witness relies on it, it asks to be demoted first.
+/// Whether the sender of the offer has all the data that this replica would discard.
 pub(super) fn may_renew(witnessing: &mut Witnessing, context: &DiskContext, offer: &CatchUpOffer) -> bool {
-    let voters: &[Member] = &offer.state.voters;
-    let is_needed: bool = has_witness(voters) && voters.iter().any(|voter| voter.replica == offer.to);
-    if is_needed && offer.mirrored.is_none() {
+    if offer.mirrored.is_some() {
+        return mutated!(context.seeded, RenewsBesideWitness);
+    }
+    let awaits_demotion: bool = awaits_demotion(context, offer);
+    if awaits_demotion {
         witnessing.ask_for_demotion(context.now);
     }
-    (!is_needed && offer.mirrored.is_none()) || mutated!(context.seeded, RenewsBesideWitness)
+    !awaits_demotion
+}
+
+/// Whether the replica acts like one of release 0.1.0, which discards nothing while it votes beside a witness.
+fn awaits_demotion(context: &DiskContext, offer: &CatchUpOffer) -> bool {
+    let voters: &[Member] = &offer.state.voters;
+    mutated!(context.seeded, RenewalAwaitsDemotion)
+        && has_witness(voters)
+        && voters.iter().any(|voter| voter.replica == offer.to)
 }
 
 impl CatchUp {
@@ -106,6 +135,16 @@ impl CatchUp {
     pub(in crate::group) fn is_above_floor(&self, wire: &RaftMessage) -> bool {
         self.floor
             .is_none_or(|floor| (wire.log_term, wire.index) >= (floor.term, floor.index))
+    }
+
+    /// Tells a candidate that the state for which the replica has discarded its own is committed. raft-rs takes that
+    /// from any answer, if its log has the entry.
+    #[cold]
+    pub(in crate::group) fn tell_floor(&self, map: &BlockMap, answer: &mut RaftMessage) {
+        if let Some(floor) = self.floor {
+            let EntryId { index, term }: EntryId = map.transfer_target().map_or(floor, |target| target.max(floor));
+            (answer.commit, answer.commit_term) = (index, term);
+        }
     }
 
     /// Lowers a heartbeat's commit index, which assumes that the follower still has what it once acknowledged. One that

@@ -1,10 +1,12 @@
 //! What a state transfer takes of its disk's capacity.
 //!
 //! The replica is charged for the larger of its own state and the offered one, from the offer on. What the map does not have of that
-//! yet is *reserved*. What it has beyond that is *surplus*: blocks that only the replica's own state still needs. Surplus does not keep
-//! other volumes from growing, because it can be given back. If it takes the disk beyond its overdraft, the transfer pauses, and
-//! the replica discards its own state at the next offer ([`super::renew`]). If none comes, the transfer is rolled back instead: the
-//! replica may be the last one.
+//! yet is *reserved*. What it has beyond that is *surplus*: blocks that only the replica's own state still needs. If that takes the disk
+//! beyond its overdraft, the transfer pauses, and the replica discards its own state at a data replica's next offer ([`super::renew`]).
+//! If none comes, the transfer is rolled back instead: the replica may be the last one.
+//!
+//! Surplus is *lent* to other volumes only while it can be given back in that way. A replica that has discarded its state lends none:
+//! it would have to start again from nothing, which it does only for a data replica.
 //!
 //! On the leader, the blocks that only the mark keeps are surplus too. They are given back by dropping the mark.
 
@@ -14,6 +16,7 @@ use cairn_api::ids::GroupId;
 use cairn_format::peer::CatchUpOffer;
 use cairn_format::transfer::Transfer;
 
+use super::receive::Receiver;
 use super::{CatchUp, REPLY_SPACE_BLOCKS, Transfers};
 use crate::disk::DiskContext;
 use crate::disk::space::ledger::Booking;
@@ -30,12 +33,15 @@ impl CatchUp {
             return Booking {
                 reserved_blocks: 0,
                 surplus_blocks: map.mark_blocks(),
+                lent_blocks: map.mark_blocks(),
             };
         };
         let stored: u64 = map.blocks_in_all();
+        let surplus_blocks: u64 = stored.saturating_sub(transfer.held_blocks);
         Booking {
             reserved_blocks: transfer.held_blocks.saturating_sub(stored) * u64::from(self.receiver.is_some()),
-            surplus_blocks: stored.saturating_sub(transfer.held_blocks),
+            surplus_blocks,
+            lent_blocks: surplus_blocks * u64::from(self.floor.is_none()),
         }
     }
 
@@ -53,7 +59,7 @@ impl Transfers<'_> {
     /// The capacity to reserve for receiving the offered state, in blocks; `None` if the disk lacks the space.
     pub(super) fn admit_transfer(&mut self, context: &mut DiskContext, offer: &CatchUpOffer) -> Option<u64> {
         self.book(context);
-        let charged: u64 = self.map.blocks_in_all() - self.catch_up.booking(self.map).surplus_blocks;
+        let charged: u64 = self.map.blocks_in_all() - self.catch_up.booking(self.map).lent_blocks;
         let room: u64 = context.catch_up_capacity(self.spec.group, self.admission.may_overdraw());
         // Another offer of the same state never raises the charge.
         let same: Option<&Transfer> = self
@@ -70,7 +76,8 @@ impl Transfers<'_> {
                 lacking + context.room(false).room_blocks,
             );
             // Abandon the transfer, which may be hours of work, only if the shortage lasts and nothing is being freed.
-            if self.admission.lacking_blocks() > 0 && !context.is_freeing() {
+            let is_irreplaceable: bool = self.catch_up.floor.is_some() && offer.mirrored.is_some();
+            if self.admission.lacking_blocks() > 0 && !context.is_freeing() && !is_irreplaceable {
                 self.abandon_transfer(context);
             }
             return None;
@@ -108,8 +115,19 @@ impl Transfers<'_> {
             return true;
         }
         self.catch_up.is_crowded_out = true;
-        if !is_led || self.catch_up.floor.is_some() || mutated!(context.seeded, NeverRenewed) {
+        let receiver: Option<&Receiver> = self.catch_up.receiver.as_ref();
+        let is_from_witness: bool = receiver.is_some_and(|receiver| receiver.offer.mirrored.is_some());
+        let is_replaceable: bool = is_led && !is_from_witness;
+        if self.catch_up.floor.is_none() {
+            if !is_replaceable || mutated!(context.seeded, NeverRenewed) {
+                self.abandon_transfer(context);
+            }
+        } else if is_replaceable && receiver.is_some() {
             self.abandon_transfer(context);
+        } else {
+            let lacking: u64 = self.catch_up.booking(self.map).surplus_blocks;
+            self.admission
+                .lacks_capacity(context, self.spec.group, lacking, lacking);
         }
         true
     }
