@@ -103,7 +103,7 @@ pub enum VolumeCommand {
     ///
     /// A last resort: acknowledged writes that this replica did not receive are lost. The other replicas and the volume's
     /// clients are fenced, and new replicas are rebuilt from the survivor. The command first says what may be lost, and is
-    /// refused while the volume has a quorum of equal replicas. Snapshots can be read without it.
+    /// refused while a quorum of equal replicas commits writes. Snapshots can be read without it.
     #[command(after_help = "Examples:
   cairn volume salvage data                          say what may be lost, and ask
   cairn volume salvage data --from node-c --yes")]

@@ -70,40 +70,57 @@ pub enum Unsalvageable {
     VersionInUse { name: String, clone: String },
 }
 
-/// Chooses the replica that a volume continues from: the most recent survivor, or the one on `from`. `found` includes
-/// the replicas of the volume's [`sources`].
+/// As [`choose_survivor`], but refuses if a quorum of equal replicas responds. Such a volume may still commit nothing,
+/// which only watching it can tell.
 pub fn choose<'a>(
     catalogue: &Catalogue,
     volume: &VolumeRecord,
     found: &'a [Remains],
     from: Option<NodeId>,
 ) -> Result<&'a Remains, Unsalvageable> {
-    let (name, known): (&str, Vec<Member>) = (&volume.name, volume.salvageable());
-    let left: Vec<&Remains> = found
-        .iter()
-        .filter(|one| known.contains(&one.member) && !one.is_discarded && !one.is_empty())
-        .collect();
-    if left.iter().all(|one| one.member.is_witness()) {
-        let only: &'static str = if left.is_empty() {
-            ""
-        } else {
-            ", apart from its witness, which does not have its data"
-        };
-        return Err(Unsalvageable::NoReplica {
-            name: name.to_owned(),
-            only,
-        });
-    }
-    let do_replicas_differ: bool = !volume.member_changes.set_aside.is_empty();
-    if do_replicas_differ {
-        check_version(catalogue, volume, &left, from)?;
-    }
-    let is_needed: bool = do_replicas_differ || volume.member_changes.is_salvaging();
-    if let Some(nodes) = quorum(catalogue, &left).filter(|_| !is_needed) {
-        return Err(Unsalvageable::HasQuorum {
-            name: name.to_owned(),
+    let left: Vec<&Remains> = with_data(volume, found)?;
+    let is_needed: bool = !volume.member_changes.set_aside.is_empty() || volume.member_changes.is_salvaging();
+    match quorum(catalogue, &left).filter(|_| !is_needed) {
+        Some(nodes) => Err(Unsalvageable::HasQuorum {
+            name: volume.name.clone(),
             nodes,
-        });
+        }),
+        None => choose_survivor(catalogue, volume, found, from),
+    }
+}
+
+/// The volume's replicas that have stored anything. Fails if those are only witnesses.
+fn with_data<'a>(volume: &VolumeRecord, found: &'a [Remains]) -> Result<Vec<&'a Remains>, Unsalvageable> {
+    let known: Vec<Member> = volume.salvageable();
+    let own = found.iter().filter(|one| known.contains(&one.member));
+    let left: Vec<&Remains> = own.clone().filter(|one| !one.is_discarded && !one.is_empty()).collect();
+    if left.iter().any(|one| !one.member.is_witness()) {
+        return Ok(left);
+    }
+    let only: &'static str = if own.clone().any(|one| one.is_discarded && !one.is_stopped()) {
+        ", apart from one that is half rebuilt"
+    } else if left.is_empty() {
+        ""
+    } else {
+        ", apart from its witness, which does not have its data"
+    };
+    Err(Unsalvageable::NoReplica {
+        name: volume.name.clone(),
+        only,
+    })
+}
+
+/// Chooses the replica that a volume continues from: the most recent survivor, or the one on `from`. `found` includes
+/// the replicas of the volume's [`sources`].
+pub fn choose_survivor<'a>(
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    found: &'a [Remains],
+    from: Option<NodeId>,
+) -> Result<&'a Remains, Unsalvageable> {
+    let (name, left): (&str, Vec<&Remains>) = (&volume.name, with_data(volume, found)?);
+    if !volume.member_changes.set_aside.is_empty() {
+        check_version(catalogue, volume, &left, from)?;
     }
     let asked = left
         .iter()

@@ -96,6 +96,14 @@ fn the_most_recent_replica_is_chosen_unless_there_is_a_quorum() {
     let volume = &catalogue.volumes[&group];
     let choose = |found, from| salvage::choose(&catalogue, volume, found, from).map(|one| one.member.node);
     assert_refused(choose(&found, None), "has a quorum, on n1, n2, n3");
+    let stalled = salvage::choose_survivor(&catalogue, volume, &found, None);
+    assert_eq!(stalled.map(|one| one.member.node), Ok(node(2)));
+    let half_rebuilt = [Remains {
+        is_discarded: true,
+        ..found[0].clone()
+    }];
+    let refusal = salvage::choose(&catalogue, volume, &half_rebuilt, None);
+    assert_refused(refusal.map(|one| one.member), "half rebuilt");
     assert_eq!(choose(&found[..2], None), Ok(node(2)));
     assert_eq!(choose(&found[..2], Some(node(1))), Ok(node(1)));
     assert_refused(choose(&found[..2], Some(node(4))), "on n1, n2");

@@ -8,6 +8,7 @@ mod bin;
 mod catalogue_watch;
 pub mod clones;
 mod cluster;
+mod commits;
 mod create_snapshot;
 mod create_volume;
 mod deletion_plan;

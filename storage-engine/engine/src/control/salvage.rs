@@ -13,6 +13,7 @@ use cairn_api::holder::{Holder, HolderKind};
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::state::Operation;
 use cairn_api::units::{ByteSize, counted};
+use cairn_catalogue::salvage::Unsalvageable;
 use cairn_catalogue::{
     Catalogue, Command, NodeRecord, Remains, SalvageCommand, SnapshotCommand, SnapshotKind, SnapshotPhase,
     SnapshotRecord, VolumeRecord, codec, salvage,
@@ -21,7 +22,7 @@ use cairn_core::event::{Command as CoreCommand, Member, MemberChange, Salvage};
 use tonic::{Request, Status};
 
 use super::admission::rejected;
-use super::salvaged_copy;
+use super::{commits, salvaged_copy};
 use crate::disks::ask;
 use crate::peers::remains::{self, Left};
 use crate::peers::survey::{self, Survey};
@@ -45,9 +46,10 @@ pub(super) async fn volume(
     };
     let group: GroupId = volume.group;
     let found: Vec<Remains> = replicas_left(engine, &catalogue, volume).await?;
-    let chosen: &Remains = salvage::choose(&catalogue, volume, &found, from).map_err(rejected)?;
+    let (chosen, stall): (&Remains, Option<String>) = choose(engine, &catalogue, volume, &found, from).await?;
     let survivor: Member = chosen.member;
-    let mut consequences: Vec<String> = salvage::consequences(&catalogue, volume, &found, chosen);
+    let mut consequences: Vec<String> = Vec::from_iter(stall);
+    consequences.extend(salvage::consequences(&catalogue, volume, &found, chosen));
     consequences.extend(further_consequences(engine, &catalogue, volume, survivor).await);
     let mut reply = api::SalvageReply {
         node: catalogue.node_name(survivor.node),
@@ -110,30 +112,28 @@ async fn replicas_left(
         found.extend(left.replicas);
         holders = left.nodes;
     }
-    discount_useless_witness(engine, catalogue, volume, &mut found).await;
     Ok(found)
 }
 
-/// A witness makes no quorum with a replica that has no space for its writes.
-async fn discount_useless_witness(
+/// Chooses the survivor, unless the volume commits. If a quorum responds and commits nothing, also returns a sentence
+/// that says so.
+async fn choose<'a>(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
     volume: &VolumeRecord,
-    found: &mut [Remains],
-) {
-    if volume.shape().witnesses == 0 {
-        return;
-    }
-    let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
-    let mut data = volume
-        .data_replicas()
-        .filter_map(|own| seen.replicas.get(&own.id))
-        .peekable();
-    if data.peek().is_some() && data.all(|status| status.lacking_bytes > 0) {
-        let witnesses = found
-            .iter_mut()
-            .filter(|own| own.spec.group == volume.group && own.member.is_witness());
-        witnesses.for_each(|own| own.is_discarded = true);
+    found: &'a [Remains],
+    from: Option<NodeId>,
+) -> Result<(&'a Remains, Option<String>), Status> {
+    match salvage::choose(catalogue, volume, found, from) {
+        Err(Unsalvageable::HasQuorum { name, nodes }) if !commits::watch(engine, catalogue, volume, found).await => {
+            let stall: String = format!(
+                "A quorum responds, on {nodes}, but has committed nothing for {} s. That may pass: see `cairn volume explain {name}`.",
+                commits::WATCHED_FOR.as_secs()
+            );
+            let chosen: &Remains = salvage::choose_survivor(catalogue, volume, found, from).map_err(rejected)?;
+            Ok((chosen, Some(stall)))
+        }
+        chosen => Ok((chosen.map_err(rejected)?, None)),
     }
 }
 
