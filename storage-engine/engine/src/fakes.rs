@@ -313,6 +313,7 @@ impl State {
                     is_slowing_writes: false,
                     mirrored: None,
                     witness_index_blocks: 0,
+                    emptied: Vec::new(),
                     is_witness_full: false,
                     has_read_errors: false,
                     silent: Vec::new(),

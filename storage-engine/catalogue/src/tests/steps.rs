@@ -42,6 +42,7 @@ fn leader(voters: &[u8], learners: &[u8], silent: &[u64]) -> GroupStatus {
             .collect(),
         silent: silent.iter().copied().map(ReplicaId).collect(),
         durable_revision: LAST,
+        emptied: Vec::new(),
         is_witness_full: false,
         has_read_errors: false,
         mirrored: None,

@@ -510,16 +510,18 @@ pub struct GroupStatus {
     pub mirrored: Option<LogIndex>,
     /// On a witness, the capacity that its block map uses in addition to [`Self::space`].
     pub witness_index_blocks: u64,
+    /// On the leader of a volume with a witness, the data voters that have discarded their data for a state transfer.
+    pub emptied: Vec<ReplicaId>,
     /// On the leader, whether writes wait because a data replica is missing and the witness is full.
     pub is_witness_full: bool,
 }
 
 impl GroupStatus {
-    /// Whether this replica leads a volume with a witness, and is its only voting data replica.
+    /// Whether this replica leads a volume with a witness, and is the only voter that has its data.
     pub fn has_one_copy(&self) -> bool {
         self.role == Role::Leader
             && self.membership.all().any(Member::is_witness)
-            && self.membership.data_voters().count() == 1
+            && self.membership.data_voters().count() == 1 + self.emptied.len()
     }
 }
 

@@ -60,6 +60,7 @@ impl Group {
             silent: self.silent(context),
             mirrored: self.map.mirrored().map(|entry| entry.index),
             witness_index_blocks: self.map.witness_index_bytes() * INDEX_CHARGE / BLOCK_BYTES,
+            emptied: self.witnessing.emptied(&self.node, self.members.applied()),
             is_witness_full: self.witnessing.is_witness_full(context.now),
             matched: if self.is_leader() {
                 others.map(matched).collect()

@@ -83,6 +83,7 @@ pub(crate) fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Su
 /// The health of a volume whose leader serves. A replica that catches up from the log is not up to date, but is part of a quorum
 /// if it is about to be.
 fn health_under(leader: &api::ReplicaStatus, volume: &api::Volume, replicas_wanted: u32) -> VolumeHealth {
+    let needs_no_laggard: bool = volume.one_copy && leader.behind_replica_ids.is_empty();
     let leader: ReplicaReport = convert::replica_report(leader);
     let (mut all, mut serving, mut up_to_date): (u32, u32, u32) = (0, 0, 0);
     for replica in volume
@@ -111,7 +112,7 @@ fn health_under(leader: &api::ReplicaStatus, volume: &api::Volume, replicas_want
             Some(_) => VolumeHealth::Corrupt,
             None => VolumeHealth::Healthy,
         }
-    } else if (serving * 2 > all || volume.one_copy) && !volume.witness_full {
+    } else if (serving * 2 > all || needs_no_laggard) && !volume.witness_full {
         VolumeHealth::Degraded
     } else {
         VolumeHealth::Unavailable

@@ -64,6 +64,8 @@ pub(super) struct Mirroring {
     full_until: Timestamp,
     /// A data voter that has asked to be demoted.
     pub(super) asking: Option<ReplicaId>,
+    /// The followers whose last heartbeat response showed that they have no committed entry.
+    pub(super) empty: Vec<ReplicaId>,
     /// The witness's greatest free capacity since it began to get payload.
     room_blocks_max: u64,
 }
@@ -137,6 +139,7 @@ impl Witnessing {
                 settled: log.last_index(),
                 full_until: Timestamp::default(),
                 asking: None,
+                empty: Vec::new(),
                 room_blocks_max: 0,
             })
         });
@@ -212,8 +215,10 @@ impl Witnessing {
         let Some(mirroring) = self.mirroring.as_mut().filter(|_| wire.term.get() == term) else {
             return false;
         };
-        if wire.kind == RaftKind::HeartbeatResponse && wire.commit_term.get() != 0 {
-            mirroring.asking = Some(wire.from);
+        if wire.kind == RaftKind::HeartbeatResponse {
+            mirroring.asking = (wire.commit_term.get() != 0).then_some(wire.from).or(mirroring.asking);
+            mirroring.empty.retain(|replica| *replica != wire.from);
+            mirroring.empty.extend((wire.commit.get() <= BASE).then_some(wire.from));
         }
         // The follower's log differs from the leader's after the hint, and has no later term than `log_term` before it.
         let lacks: bool = wire.kind == RaftKind::AppendResponse

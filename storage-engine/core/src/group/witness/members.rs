@@ -10,11 +10,11 @@
 //! state without blocks that the other has acknowledged, although that may not be mirrored. The rule above keeps the other until it is.
 //!
 //! # One copy
-//! A data voter is demoted if the witness is full and the volume may go on alone, or if that voter asks for it because it has to
-//! discard its state. Beside a single data voter, the witness has the second copy of every new write. So a full one is demoted only if the
-//! volume may go on alone, however the other data voter came to be missing. Otherwise writes wait. The leader promotes both again as soon
-//! as they have caught up, the data replica first. It never promotes a learner that is still joining: the control plane may call that move
-//! off, and counts on it not to vote.
+//! A data voter is demoted if the witness is full and the volume may go on alone. One of release 0.1.0 also asks for it before it discards
+//! its state; later ones keep their vote ([`crate::group::catch_up`]). Beside a single data voter, the witness has the second copy of every
+//! new write. So a full one is demoted only if the volume may go on alone, however the other data voter came to be missing. Otherwise
+//! writes wait. The leader promotes both again as soon as they have caught up, the data replica first. It never promotes a learner that is
+//! still joining: the control plane may call that move off, and counts on it not to vote.
 
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
 use cairn_format::member::{Member, MemberChange, has_witness};
@@ -22,8 +22,8 @@ use raft::{RaftLog, RawNode};
 
 use super::Witnessing;
 use crate::disk::DiskContext;
-use crate::group::GroupLog;
 use crate::group::members::{ChangeRefusal, Members, matched};
+use crate::group::{BASE, GroupLog};
 use crate::membership::Membership;
 use crate::mutation::mutated;
 
@@ -82,6 +82,14 @@ impl Witnessing {
             Some(own) if has_witness(members.applied().all()) => own.settled = own.settled.max(log.committed),
             _ => self.begin_mirroring(context, members, log),
         }
+    }
+
+    /// The data voters that have nothing of the volume, because they have discarded it for a state transfer.
+    pub(in crate::group) fn emptied(&self, node: &RawNode<GroupLog>, members: &Membership) -> Vec<ReplicaId> {
+        let needs_state = |replica: &ReplicaId| matched(node, *replica).max(BASE) < node.store().truncated();
+        let is_empty = |replica: &ReplicaId| self.mirroring.as_ref().is_some_and(|own| own.empty.contains(replica));
+        let voters = members.data_voters().map(|voter| voter.replica);
+        voters.filter(is_empty).filter(needs_state).collect()
     }
 
     /// The demotion that is due, if any. `asking` is a data voter that has asked for its own.
