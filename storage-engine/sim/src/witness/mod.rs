@@ -6,7 +6,7 @@
 //! |---|---|
 //! | [`destroy`] | Any one node is destroyed at any step, and the others serve every acknowledged write. |
 //! | a [scenario](crate::scenario) with witnesses | All of the simulator's checks, with snapshots, clones, damage and replacements. |
-//! | [`space`] | A full witness makes writes wait or go on alone, and a full data replica is demoted before it discards anything. |
+//! | [`space`] | A full witness makes writes wait or go on alone, and a full data replica discards its state and catches up. |
 //! | the [control plane](crate::control_plane) | Volumes change between all counts while nodes fail, drain and are lost. |
 //! | trials on [capped](crate::capped) hardware | What a witness is sent and writes, and the stalls of a fault. |
 

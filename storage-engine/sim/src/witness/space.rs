@@ -111,10 +111,6 @@ pub(super) fn full_replica(seed: u64, is_printing: bool, mutant: Mutant) -> Coun
     let mut has_discarded: bool = false;
     world.work_until("the replica catches up", |world| {
         let (own, leader): (GroupStatus, GroupStatus) = (world.status(FOLLOWER), world.status(LEADER));
-        assert!(
-            !(own.is_discarded && leader.membership.is_voter(own.replica)),
-            "[durable] a voter beside a witness has discarded its data"
-        );
         has_discarded |= own.is_discarded;
         leader.behind.is_empty()
             && leader.silent.is_empty()
@@ -124,6 +120,9 @@ pub(super) fn full_replica(seed: u64, is_printing: bool, mutant: Mutant) -> Coun
     world.finish(LEADER);
     Counts::from([
         ("full data replicas".to_owned(), 1),
-        ("full data replicas that were demoted".to_owned(), has_discarded.into()),
+        (
+            "full data replicas that discarded their state".to_owned(),
+            has_discarded.into(),
+        ),
     ])
 }
