@@ -236,6 +236,9 @@ mutations! {
     RevertSkipsAfterFailover, "revert-skips-after-failover":
         "A new leader continues a revert in the middle of the volume.";
         caught by "reading the volume after the revert".
+    RevertIgnoresWitness, "revert-ignores-witness":
+        "A revert does not ask whether the witness has space, so a full one is neither reported nor demoted.";
+        caught by "a revert that never ends, although its volume may go on alone".
     PointSpendsId, "point-spends-id":
         "A recovery point spends the id of the next snapshot.";
         caught by "the refusal of that snapshot".
