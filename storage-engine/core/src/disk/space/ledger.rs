@@ -22,11 +22,12 @@ use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_format::entry::ENTRY_BLOCKS_MAX;
 
+use super::tails::Tails;
 use super::waiters::{Demand, Waiters};
 use super::writers::Writers;
 use crate::capacity::{
     HEADS, LOG_SEGMENTS_MIN, RESERVE_SEGMENTS_MIN, capacity_blocks, margin_blocks, needed_segments, promised_blocks,
-    reserve_segments, spare_segments,
+    reserve_segments, spare_segments, witness_share_blocks,
 };
 use crate::config::CoreConfig;
 use crate::disk::{DiskContext, Room};
@@ -85,6 +86,9 @@ pub(crate) struct Ledger {
     merged: Option<Timestamp>,
     writers: Writers,
     waiters: Waiters,
+    pub(crate) tails: Tails,
+    /// The number of witnesses on the disk.
+    pub(crate) witnesses: usize,
 }
 
 impl Ledger {
@@ -109,6 +113,8 @@ impl Ledger {
             merged: None,
             writers: Writers::default(),
             waiters: Waiters::default(),
+            tails: Tails::default(),
+            witnesses: 0,
         }
     }
 
@@ -122,6 +128,11 @@ impl Ledger {
         self.reserve + self.extra
     }
 
+    /// The free segments that the meta group and copies of uncommitted entries must leave.
+    fn inner_reserve(&self) -> usize {
+        (LOG_SEGMENTS_MIN + self.checkpoint_max).max(self.reserve / 2)
+    }
+
     /// With no more free segments than this, writers wait or are about to.
     pub(crate) fn needed(&self) -> usize {
         self.needed + self.extra + self.demanded()
@@ -133,7 +144,7 @@ impl Ledger {
     }
 
     fn demanded(&self) -> usize {
-        match self.waiters.blocks() {
+        match self.waiters.blocks() + self.tails.excess_blocks() {
             0 => 0,
             blocks => u32::try_from(blocks.div_ceil(self.promised_blocks)).unwrap_or(u32::MAX) as usize,
         }
@@ -210,6 +221,11 @@ impl DiskContext {
         let unfilled: usize = self.unfilled_segments().saturating_sub(self.ledger.needed);
         let (least, most): (usize, usize) = self.ledger.low_range;
         self.ledger.low = (self.ledger.needed + unfilled / POOL_PART).clamp(least, most);
+        let ledger: &mut Ledger = &mut self.ledger;
+        let inner: usize = ledger.reserve().saturating_sub(ledger.inner_reserve());
+        let [inner, pool]: [u64; 2] =
+            [inner, ledger.low.saturating_sub(ledger.needed)].map(|segments| segments as u64 * ledger.promised_blocks);
+        ledger.tails.set_limits(inner, ledger.margin_blocks, pool);
     }
 
     /// The segments that could be free or all garbage, if the live blocks and the maps were packed.
@@ -227,10 +243,7 @@ impl DiskContext {
         (ledger.checkpoint, ledger.checkpoint_max) = (segments, segments_max);
         // The smallest reserve has one segment for checkpoints.
         ledger.extra = (RESERVE_SEGMENTS_MIN - 1 + segments_max).saturating_sub(ledger.reserve);
-        self.log.set_floors(
-            ledger.reserve(),
-            (LOG_SEGMENTS_MIN + segments_max).max(ledger.reserve / 2),
-        );
+        self.log.set_floors(ledger.reserve(), ledger.inner_reserve());
     }
 
     /// Whether enough segments are free for the log, any checkpoint and garbage collection, so that the disk can do
@@ -258,7 +271,13 @@ impl DiskContext {
 
     /// Whether a write waits for this disk, and not only for another one.
     pub(crate) fn is_first_waiter_blocked(&self) -> bool {
-        self.ledger.waiters.first_blocks() > self.log.free_blocks().saturating_sub(self.ledger.margin_blocks)
+        self.ledger.waiters.first_blocks() > self.grantable_blocks()
+    }
+
+    /// The free blocks that leaders may be granted.
+    fn grantable_blocks(&self) -> u64 {
+        let kept: u64 = self.ledger.margin_blocks + self.ledger.tails.excess_blocks();
+        self.log.free_blocks().saturating_sub(kept)
     }
 
     /// The blocks that a map or an entry refers to. Unlike the segments' counts, this excludes displaced blocks
@@ -322,12 +341,14 @@ impl DiskContext {
             free_blocks: if is_meta {
                 self.log.free_blocks_in_reserve()
             } else {
-                self.log.free_blocks()
+                self.log.free_blocks().saturating_sub(self.ledger.tails.kept_blocks())
             },
-            room_blocks: self
-                .ledger
-                .capacity_blocks
-                .saturating_sub(self.held_blocks() + self.recalled_blocks() + self.log.waiting_blocks()),
+            room_blocks: self.ledger.capacity_blocks.saturating_sub(
+                self.held_blocks()
+                    + self.recalled_blocks()
+                    + self.log.waiting_blocks()
+                    + self.ledger.tails.charged_blocks(),
+            ),
         }
     }
 
@@ -337,6 +358,12 @@ impl DiskContext {
         let (headroom, shares): (u64, u64) = (self.ledger.headroom_blocks(), self.ledger.writers.shares());
         let needed: u64 = (2 * headroom).max(shares * headroom.min(SHARED_HEADROOM_BLOCKS));
         self.room(false).room_blocks < needed + self.ledger.margin_blocks
+    }
+
+    /// By how many blocks a witness that has `held_blocks` may grow.
+    pub(crate) fn witness_share(&self, held_blocks: u64) -> u64 {
+        let free: u64 = self.room(false).room_blocks.saturating_sub(self.ledger.margin_blocks);
+        witness_share_blocks(free, held_blocks, self.ledger.witnesses)
     }
 
     /// The space that a volume's leader may use: its waiting demand if that is granted, plus a share of what no waiter
@@ -349,7 +376,7 @@ impl DiskContext {
             ..
         } = &self.ledger;
         let space: Room = self.room(false);
-        let free: u64 = space.free_blocks.saturating_sub(*margin_blocks);
+        let free: u64 = self.grantable_blocks();
         Room {
             free_blocks: waiters.granted(group, free) + writers.share_of_free(free.saturating_sub(waiters.blocks())),
             room_blocks: space.room_blocks.saturating_sub(*margin_blocks) / writers.shares(),
