@@ -36,8 +36,36 @@ pub(crate) fn capacity_blocks(geometry: &Geometry) -> u64 {
 
 /// Free blocks that a disk must have beyond a write to admit it, as headroom for other writes in flight.
 pub(crate) fn margin_blocks(geometry: &Geometry) -> u64 {
-    let blocks = u64::from(geometry.segment_count) * geometry.segment_blocks();
-    (blocks / 64).min(1024)
+    margin_of(u64::from(geometry.segment_count) * geometry.segment_blocks())
+}
+
+fn margin_of(disk_blocks: u64) -> u64 {
+    (disk_blocks / 64).min(1024)
+}
+
+/// The free capacity of a disk that no write can use while `writers` volumes write to it: the margin, and the shares
+/// that are too small for the longest entry. `reserve_blocks` more are left of each share.
+pub fn unusable_blocks(disk_blocks: u64, writers: u64, reserve_blocks: u64) -> u64 {
+    margin_of(disk_blocks) + (writers + 1) * (u64::from(ENTRY_BLOCKS_MAX) + reserve_blocks)
+}
+
+/// What flattening and restores leave to clients of each of the `shares` of a disk's free capacity. Together that is a
+/// 64th of the capacity, up to 512 MiB. Each share keeps at least the longest entry.
+pub fn background_reserve_blocks(capacity_blocks: u64, shares: u64) -> u64 {
+    ((capacity_blocks / 64).min(1 << 17) / shares).max(ENTRY_BLOCKS_MAX.into())
+}
+
+/// Flattening and restores may use this fraction (1/n) of what a witness has for their volume.
+pub const BACKGROUND_WITNESS_PART: u64 = 4;
+
+/// By how many blocks one of a disk's `witnesses` may grow. Beside others, it never holds more than stays free. So
+/// however long its replica is offline, it leaves the next volume as much as it has taken.
+pub const fn witness_share_blocks(free_blocks: u64, held_blocks: u64, witnesses: usize) -> u64 {
+    if witnesses > 1 {
+        free_blocks.saturating_sub(held_blocks) / 2
+    } else {
+        free_blocks
+    }
 }
 
 /// The free segments, beyond the reserve, that are sure to fit [`margin_blocks`] and one more write.

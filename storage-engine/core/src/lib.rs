@@ -2,7 +2,7 @@
 //! gateways that serve volumes to frontends. No thread, clock, socket or file.
 #![forbid(unsafe_code)]
 
-mod capacity;
+pub mod capacity;
 pub mod config;
 mod disk;
 pub mod event;

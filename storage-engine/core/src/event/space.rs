@@ -29,7 +29,7 @@ pub struct SpaceStatus {
     pub reserve: u32,
     /// The 4 KiB blocks that some block map refers to.
     pub live_blocks: u64,
-    /// Blocks of capacity that are charged for block maps beyond their free allowance.
+    /// Blocks of capacity that are charged for block maps beyond their free allowance, and for stranded entries.
     pub charged_blocks: u64,
     /// Blocks of capacity that state transfers in progress have reserved.
     pub transfer_blocks: u64,

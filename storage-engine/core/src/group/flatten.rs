@@ -2,8 +2,8 @@
 //!
 //! `crate::map::fill` explains what such an entry does, and why it is safe at any time. This module sets the pace. Each clone has one
 //! range in flight, at most one entry long, and all clones of a disk share a rate limit (`maintenance::flatten`). Client writes go
-//! first: flattening counts as one more writer, and waits instead of failing when space is short. After a restart or a change of
-//! leader, it resumes where the clone is filled up to. A range that was in flight is applied at most once, because an entry must begin
+//! first: flattening counts as one more writer, and waits while they would be left too little space. After a restart or a change
+//! of leader, it resumes where the clone is filled up to. A range that was in flight is applied at most once, because an entry must begin
 //! exactly there.
 
 use bytes::{Bytes, BytesMut};
@@ -16,9 +16,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Group;
+use super::admission::Payload;
+use crate::disk::DiskContext;
 use crate::disk::base::{self, Shown, ShownContent};
 use crate::disk::pager::LookupError;
-use crate::disk::{DiskContext, Room};
 use crate::event::Report;
 use crate::time::Timestamp;
 
@@ -209,18 +210,8 @@ impl Group {
         if !is_due || !self.leads_with_all_applied() || self.is_transferring() {
             return false;
         }
-        let needed = plan.crcs.len() as u64;
-        let has_space = |room: Room| room.room_blocks >= needed;
-        if !self.all_have(context, has_space) {
-            self.ask_bin(context, needed);
-            return false;
-        }
-        plan.crcs.is_empty()
-            || (!self
-                .witnessing
-                .spares_witness(context, &self.members, &self.follower_space, false)
-                && !context.is_log_full(self.spec.group)
-                && self.claim_free(context, needed))
+        let blocks: u64 = plan.crcs.len() as u64;
+        self.admit(context, Payload::Flatten { blocks }).is_ok()
     }
 }
 

@@ -25,6 +25,9 @@ impl PayloadSums {
     }
 
     pub(super) fn bytes_after(&self, index: u64) -> u64 {
+        if self.steps.back().is_none_or(|(last, _)| *last <= index) {
+            return 0;
+        }
         self.steps
             .get(self.first_after(index))
             .map_or(0, |(_, before)| self.total_bytes - before)

@@ -131,6 +131,10 @@ impl Group {
             self.follower_space
                 .proposed(entry.index.get(), payload.len() as u64 / BLOCK_BYTES);
             self.catch_up.written(context, payload.len() as u64);
+            if self.members.applied().voters.len() > 1 {
+                let blocks: u64 = self.uncommitted.tail().blocks + payload.len() as u64 / BLOCK_BYTES;
+                self.uncommitted.count(context, blocks);
+            }
             self.stage(context, entry, payload);
         }
         true

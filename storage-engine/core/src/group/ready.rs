@@ -163,6 +163,7 @@ impl Group {
             self.follow_mirrored(context);
         }
         self.unstage(context);
+        self.count_tail(context);
         self.pace_followers(context);
         self.truncate_log(context);
         self.prepare_next_appends(context);
@@ -340,6 +341,7 @@ impl Group {
     /// Rewrites a follower's old uncommitted entries if they block truncation of the disk's log. A leader need not: it
     /// soon commits them, or loses leadership.
     pub(super) fn tick_uncommitted(&mut self, context: &mut DiskContext) {
+        self.watch_tail(context);
         if self.uncommitted.may_begin(context.now)
             && !self.is_leader()
             && !self.catch_up.is_installing()

@@ -12,6 +12,7 @@ use cairn_format::peer::{GatewayOp, GatewayResult};
 use cairn_format::standing::Opened;
 
 use super::Group;
+use super::admission::{Denial, Payload};
 use super::restore::{self, Supply};
 use crate::disk::base::Query;
 use crate::disk::postponed::Postponed;
@@ -262,35 +263,24 @@ impl Group {
         if self.write_barrier.token(self.term(), context.now).is_some() && !mutated!(context.seeded, HoldForgotten) {
             return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
-        if self
-            .witnessing
-            .waits_for_witness(context, &self.members, &self.follower_space, header)
-            || self.awaits_first_round(context)
-        {
+        if self.awaits_first_round(context) {
             return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
-        let blocks = u64::from(header.payload_blocks());
-        if let EntryHeader::Write { lba, block_crcs, .. } = header {
-            match self.refuse_for_space(context, *lba, blocks) {
-                Ok(None) => {}
-                Ok(Some(refusal)) => return context.reply(self.spec.group, origin, refusal),
-                Err(missing) => {
+        if let Err(denial) = self.admit(context, Payload::Client(header)) {
+            let group: GroupId = self.spec.group;
+            return match (denial, header) {
+                (Denial::Disk(refusal), _) => context.reply(group, origin, refusal),
+                (Denial::Evicted(missing), EntryHeader::Write { lba, block_crcs, .. }) => {
                     let again = GatewayOp::Write {
                         epoch,
                         lba: *lba,
                         block_crcs: block_crcs.clone(),
                         payload,
                     };
-                    let group = self.spec.group;
-                    return context.postpone(Postponed::Request(origin, group, again), group, missing);
+                    context.postpone(Postponed::Request(origin, group, again), group, missing);
                 }
-            }
-        }
-        if context.is_log_full(self.spec.group) {
-            return context.reply(self.spec.group, origin, GatewayResult::Retry);
-        }
-        if let Some(refusal) = self.refuse_zeros(context, header) {
-            return context.reply(self.spec.group, origin, refusal);
+                (Denial::Witness | Denial::Evicted(_), _) => context.reply(group, origin, GatewayResult::Retry),
+            };
         }
         self.attachment.hear_holder(context.now);
         self.propose(context, origin, header, payload);
@@ -341,17 +331,7 @@ impl Group {
                     None => context.reply(group, origin, GatewayResult::Done),
                 };
             }
-            RestoreStep::Supply(pieces) => {
-                let (members, space) = (&self.members, &self.follower_space);
-                let is_awaited: bool = self.demand.awaits(pieces);
-                if self.witnessing.spares_witness(context, members, space, is_awaited) {
-                    let reason = format!(
-                        "a replica of group {group} is missing, and the witness keeps its space for clients: start that replica's node"
-                    );
-                    return context.refuse(id, reason);
-                }
-                (Supply::of(pieces), None)
-            }
+            RestoreStep::Supply(pieces) => (Supply::of(pieces), None),
             RestoreStep::MarkLost { blocks, standby } => {
                 (Supply::placeholders(blocks, self.map.size_blocks()), *standby)
             }
@@ -359,9 +339,7 @@ impl Group {
         let answer: Result<Option<GatewayResult>, Missing> = match (supply, standby) {
             (Err(error), _) => Ok(Some(GatewayResult::Failed(error))),
             (Ok(supply), Some(standby)) => Ok(self.supply_standby(context, origin, &supply, standby)),
-            (Ok(supply), None) => supply
-                .missing_in(&self.map)
-                .map(|own| self.supply(context, origin, &own)),
+            (Ok(supply), None) => supply.missing_in(&self.map).map(|own| self.supply(context, id, &own)),
         };
         match answer {
             Ok(None) => {}
@@ -391,22 +369,27 @@ impl Group {
         None
     }
 
-    /// Proposes restored blocks. Returns the reply, or `None` if that follows when the last entry is applied.
-    fn supply(&mut self, context: &mut DiskContext, origin: Origin, supply: &Supply<'_>) -> Option<GatewayResult> {
-        if !self.leads_with_all_applied()
-            || supply.is_about_to_change(&self.node.raft.raft_log, self.applied.index())
-            || context.is_log_full(self.spec.group)
-        {
+    /// Proposes restored blocks. Returns the reply, or `None` if that is sent otherwise, as when the last entry is applied.
+    fn supply(&mut self, context: &mut DiskContext, id: CommandId, supply: &Supply<'_>) -> Option<GatewayResult> {
+        if !self.leads_with_all_applied() || supply.is_about_to_change(&self.node.raft.raft_log, self.applied.index()) {
             return Some(GatewayResult::Retry);
         }
         let Some(blocks) = supply.data_blocks() else {
             return Some(GatewayResult::Done);
         };
-        if let Some(refusal) = self.refuse_restore(context, blocks) {
-            return Some(refusal);
-        }
-        if !self.claim_free(context, blocks) {
-            return Some(GatewayResult::Retry);
+        let (origin, is_awaited): (Origin, bool) = (Origin::Command(id), self.demand.awaits(supply));
+        match self.admit(context, Payload::Restore { blocks, is_awaited }) {
+            Ok(()) => {}
+            Err(Denial::Disk(refusal)) => return Some(refusal),
+            Err(Denial::Evicted(_)) => return Some(GatewayResult::Retry),
+            Err(Denial::Witness) => {
+                let reason = format!(
+                    "a replica of group {} is missing, and the witness keeps its space for clients: start that replica's node",
+                    self.spec.group
+                );
+                context.refuse(id, reason);
+                return None;
+            }
         }
         let mut entries = supply.entries(self.attachment.epoch()).peekable();
         while let Some((header, payload)) = entries.next() {
@@ -433,8 +416,8 @@ impl Group {
         let mut padded = BytesMut::with_capacity(padded_length);
         padded.extend_from_slice(data);
         padded.resize(padded_length, 0);
-        let needed = padded_length as u64 / BLOCK_BYTES;
-        if !self.all_have(context, |room| room.free_blocks >= needed) {
+        let blocks: u64 = padded_length as u64 / BLOCK_BYTES;
+        if self.admit(context, Payload::Command { blocks }).is_err() {
             return context.reply(self.spec.group, origin, GatewayResult::Failed(BlockError::NoSpace));
         }
         #[allow(clippy::cast_possible_truncation, reason = "at most 1 MiB, checked above")]

@@ -58,7 +58,7 @@ pub(super) struct Demand {
 
 impl Demand {
     /// Whether a reader waits for any of these restored blocks.
-    pub(super) fn awaits(&self, pieces: &[Supplied]) -> bool {
+    pub(super) fn awaits(&self, Supply { pieces, .. }: &Supply<'_>) -> bool {
         self.wanted.iter().chain(&self.asked).any(|chunk| {
             let blocks: Range<u64> = chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
             pieces

@@ -16,6 +16,7 @@ use cairn_api::units::Lba;
 use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader};
 use cairn_format::peer::{BlockPiece, GatewayResult};
 
+use super::admission::Denial;
 use super::{Group, flatten};
 use crate::disk::base::{self, Shown, ShownContent};
 use crate::disk::pager::LookupError;
@@ -104,11 +105,17 @@ impl Reverting {
         }
     }
 
-    /// Records that the entry from [`Self::next_entry`] was refused, and pauses if a disk is full.
-    pub(super) fn note_refusal(&mut self, now: Timestamp, refusal: &GatewayResult) {
-        if *refusal == GatewayResult::Failed(BlockError::NoSpace) {
-            (self.obstacle, self.not_before) = (Some("a disk of the volume is full"), now.after(PAUSE));
-        }
+    /// Records that the entry from [`Self::next_entry`] was refused, and pauses if a disk is full. The error lists the
+    /// map leaves to load.
+    pub(super) fn note_denial(&mut self, now: Timestamp, denial: Denial) -> Result<(), Missing> {
+        let obstacle: &str = match denial {
+            Denial::Witness => "a replica is offline or behind, and the witness is full",
+            Denial::Disk(GatewayResult::Failed(BlockError::NoSpace)) => "a disk of the volume is full",
+            Denial::Disk(_) => return Ok(()),
+            Denial::Evicted(missing) => return Err(missing),
+        };
+        (self.obstacle, self.not_before) = (Some(obstacle), now.after(PAUSE));
+        Ok(())
     }
 
     /// Compares more of the volume with the target. Returns what has to be read for [`Self::take_read`].

@@ -29,6 +29,7 @@ use cairn_format::entry::EntryHeader;
 use cairn_format::peer::GatewayResult;
 
 use super::Group;
+use super::admission::Payload;
 use super::points::{self, Pressure};
 use super::revert::Reverting;
 use crate::disk::pager::LookupError;
@@ -318,7 +319,7 @@ impl Group {
                 && !self.node.raft.raft_log.match_term(revert.begun.get(), self.term());
             Box::new(Reverting::new(attempt, u64::from(skips) * self.map.size_blocks() / 2))
         });
-        let result: Result<(), Missing> = self.propose_ready(context, &mut state).and_then(|()| {
+        let result: Result<(), Missing> = self.propose_ready(context, &mut state, revert).and_then(|()| {
             for (write, row) in state.compare_more(self.spec.group, &self.map, revert)? {
                 self.gather_back(context, write, row);
             }
@@ -333,19 +334,15 @@ impl Group {
             .is_ok()
     }
 
-    fn propose_ready(&mut self, context: &mut DiskContext, state: &mut Reverting) -> Result<(), Missing> {
-        while let Some((header, payload)) = state.next_entry(self.applied.index())
-            && !context.is_log_full(self.spec.group)
-        {
-            let refusal: Option<GatewayResult> = match header {
-                EntryHeader::Write { lba, .. } => {
-                    self.refuse_for_space(context, *lba, header.payload_blocks().into())?
-                }
-                _ => self.refuse_zeros(context, header),
-            };
-            if let Some(refusal) = refusal {
-                state.note_refusal(context.now, &refusal);
-                break;
+    fn propose_ready(
+        &mut self,
+        context: &mut DiskContext,
+        state: &mut Reverting,
+        revert: Revert,
+    ) -> Result<(), Missing> {
+        while let Some((header, payload)) = state.next_entry(self.applied.index()) {
+            if let Err(denial) = self.admit(context, Payload::Revert(header, revert)) {
+                return state.note_denial(context.now, denial);
             }
             if !self.append(context, header, payload.clone()) {
                 break;

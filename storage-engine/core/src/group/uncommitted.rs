@@ -24,10 +24,16 @@
 //! Recovery may choose the other location, and counts live blocks accordingly.
 //!
 //! # Cost
-//! Entries are rewritten only after the log has grown by [`GROWN_BY_MIN`] times their size, or if
-//! they keep a corrupt header in the log. One batch of at most [`BATCH_BLOCKS_MAX`] blocks is in
-//! memory. The copies may use up to about half of the disk's reserve, because they are what frees
-//! space.
+//! Entries are rewritten after the log has grown by [`GROWN_BY_MIN`] times the size of all uncommitted entries on the
+//! disk, or if they keep a corrupt header in the log. A disk that is short of space may be unable to grow its log that
+//! far. There they are rewritten once writers have written as much, or have come to a halt. They are not rewritten
+//! again before a write, nor before the log is truncated past their originals. Otherwise the copies of several
+//! replicas would chase each other, and take the space that the last one needs.
+//!
+//! One batch of at most [`BATCH_BLOCKS_MAX`] blocks is in memory. The copies may use up to about half of the disk's
+//! reserve, because they are what frees space. `disk::space::tails` says why they fit.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::ids::{GroupId, LogIndex, Term};
@@ -38,9 +44,10 @@ use raft::RaftLog;
 
 use super::lost_blocks::note_placeholders;
 use super::storage::payload_blocks;
-use super::{GroupLog, Location};
+use super::{Group, GroupLog, Location};
 use crate::disk::repair::RepairOutcome;
 use crate::disk::repair::loss::Loss;
+use crate::disk::space::tails::Tail;
 use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::{DiskFault, GroupSpec};
 use crate::log::{Record, Ticket};
@@ -52,6 +59,10 @@ const BATCH_BLOCKS_MAX: u64 = 1024;
 const GROWN_BY_MIN: u64 = 4;
 /// On a disk that is short of space, uncommitted entries may pin this many log segments before they are rewritten.
 const HELD_SEGMENTS_MAX: usize = 2;
+/// A disk's writers have come to a halt if none has written for this long.
+const HALTED_AFTER: Duration = Duration::from_millis(200);
+/// Election timeouts without a commit after which entries without a leader are stranded. An election takes fewer.
+const STRANDED_TIMEOUTS: u32 = 3;
 
 /// An uncommitted entry that is being read back in order to be rewritten.
 struct CopiedEntry {
@@ -87,9 +98,75 @@ pub(super) struct Uncommitted {
     serial_last: u64,
     /// The earliest time for the next attempt.
     next: Timestamp,
+    /// What the disk's ledger counts for this replica.
+    tail: Tail,
+    /// The commit index, and since when entries have waited behind it.
+    waiting: Option<(u64, Timestamp)>,
+    is_stranded: bool,
+    /// The disk's count of written bytes when the entries were last rewritten.
+    rewritten_at: Option<u64>,
+    /// The log segment in which their originals began then, as a [`position`].
+    originals: Option<i128>,
+}
+
+impl Group {
+    /// Tells the disk's ledger how long the replica's uncommitted entries are.
+    #[inline]
+    pub(super) fn count_tail(&mut self, context: &mut DiskContext) {
+        let log: &RaftLog<GroupLog> = &self.node.raft.raft_log;
+        let blocks: u64 = match log.store.last().saturating_sub(log.committed) {
+            entries @ 1.. if self.members.applied().voters.len() > 1 => {
+                entries + log.store.bytes_after(log.committed) / BLOCK_BYTES
+            }
+            _ => 0,
+        };
+        if blocks != self.uncommitted.tail.blocks {
+            self.uncommitted.count(context, blocks);
+        }
+    }
+
+    /// Notes for how long the replica's uncommitted entries have waited.
+    pub(super) fn watch_tail(&mut self, context: &mut DiskContext) {
+        self.count_tail(context);
+        let (committed, is_leaderless): (u64, bool) = (self.node.raft.raft_log.committed, self.leader().is_none());
+        let own: &mut Uncommitted = &mut self.uncommitted;
+        own.waiting = own.waiting.filter(|(index, _)| *index == committed);
+        own.waiting = (own.tail.blocks > 0).then(|| own.waiting.unwrap_or((committed, context.now)));
+        own.is_stranded = is_leaderless && own.has_waited(context, STRANDED_TIMEOUTS);
+        own.count(context, own.tail.blocks);
+    }
 }
 
 impl Uncommitted {
+    pub(super) const fn tail(&self) -> Tail {
+        self.tail
+    }
+
+    /// Sets the length of the replica's tail in the disk's ledger.
+    pub(super) const fn count(&mut self, context: &mut DiskContext, blocks: u64) {
+        let stranded_blocks: u64 = if self.is_stranded { blocks } else { 0 };
+        let new = Tail {
+            blocks,
+            stranded_blocks,
+        };
+        context.ledger.tails.replace(&mut self.tail, new);
+    }
+
+    fn has_waited(&self, context: &DiskContext, timeouts: u32) -> bool {
+        let wait: Duration = context.config.timing.election_timeout() * timeouts;
+        self.waiting.is_some_and(|(_, since)| context.now.since(since) >= wait)
+    }
+
+    /// Whether writers wait for space, and have left garbage behind the entries that only a rewrite can free.
+    fn blocks_writers(&self, context: &DiskContext) -> bool {
+        let (written, last): (u64, Timestamp) = context.ledger.writers().total();
+        let is_worthwhile = |then: u64| {
+            written - then >= context.ledger.tails.blocks() * BLOCK_BYTES
+                || (written > then && context.now.since(last) >= HALTED_AFTER)
+        };
+        context.is_pressed() && self.has_waited(context, 1) && self.rewritten_at.is_none_or(is_worthwhile)
+    }
+
     pub(super) fn may_begin(&self, now: Timestamp) -> bool {
         self.rewriting.is_none() && self.written.is_none() && now >= self.next
     }
@@ -102,7 +179,7 @@ impl Uncommitted {
         log: &RaftLog<GroupLog>,
         applied: u64,
     ) {
-        if !holds_log(context, log, applied) {
+        if !self.holds_log(context, log, applied) {
             return;
         }
         let store = &log.store;
@@ -314,42 +391,54 @@ impl Uncommitted {
         }
         // Entries that were applied meanwhile keep their old locations, to which the block map points.
         let copies = (over.first..).zip(over.places);
+        self.rewritten_at = Some(context.ledger.writers().total().0);
+        let oldest: Option<u64> = store.frame_behind(applied.max(store.truncated()));
+        let ordinal: Option<usize> = oldest.and_then(|offset| context.log.ordinal(offset));
+        self.originals = ordinal.map(|ordinal| position(context, ordinal));
         store.replace_places(copies.filter(|(index, _)| *index > applied));
         context
             .checkpoint_needs
             .request_if(context.log.free_segments_count() <= context.ledger.low());
     }
+
+    /// Whether uncommitted entries alone pin enough of the disk's log to make rewriting them worthwhile.
+    fn holds_log(&self, context: &DiskContext, raft_log: &RaftLog<GroupLog>, applied: u64) -> bool {
+        let (log, store) = (&context.log, &raft_log.store);
+        let is_waiting: bool = raft_log.committed == applied && store.last() > applied;
+        let Some(oldest) = is_waiting
+            .then(|| store.frame_behind(applied.max(store.truncated())))
+            .flatten()
+        else {
+            return false;
+        };
+        let held = log.window_len().saturating_sub(1 + log.ordinal(oldest).unwrap_or(0));
+        let held_max = if log.free_segments_count() > context.ledger.low() {
+            context.window_segments_usual()
+        } else {
+            HELD_SEGMENTS_MAX
+        };
+        // A corrupt frame header must be truncated from the log, whatever that costs.
+        let holds_damage: bool = held > 0
+            && context
+                .checkpoint_needs
+                .damaged_frame()
+                .is_some_and(|first| log.ordinal(oldest) <= Some(log.ordinal_of(first)));
+        let is_urgent: bool = holds_damage || (held > 0 && self.blocks_writers(context));
+        let has_originals: bool = self.originals.is_some_and(|first| position(context, 0) <= first);
+        if (held <= held_max && !is_urgent) || (has_originals && !holds_damage) {
+            return false;
+        }
+        let entries = (applied + 1..=store.last()).filter_map(|index| store.get(index));
+        let blocks: u64 = entries
+            .map(|entry| u64::from(payload_blocks(&entry.header).unwrap_or(0)) + 1)
+            .sum();
+        let all: u64 = blocks.max(context.ledger.tails.blocks());
+        (is_urgent || all * GROWN_BY_MIN <= held as u64 * context.config.geometry.segment_blocks())
+            && blocks <= log.free_blocks_in_reserve()
+    }
 }
 
-/// Whether uncommitted entries alone pin enough of the disk's log to make rewriting them worthwhile.
-fn holds_log(context: &DiskContext, raft_log: &RaftLog<GroupLog>, applied: u64) -> bool {
-    let (log, store) = (&context.log, &raft_log.store);
-    let is_waiting: bool = raft_log.committed == applied && store.last() > applied;
-    let Some(oldest) = is_waiting
-        .then(|| store.frame_behind(applied.max(store.truncated())))
-        .flatten()
-    else {
-        return false;
-    };
-    let held = log.window_len().saturating_sub(1 + log.ordinal(oldest).unwrap_or(0));
-    let held_max = if log.free_segments_count() > context.ledger.low() {
-        context.window_segments_usual()
-    } else {
-        HELD_SEGMENTS_MAX
-    };
-    // A corrupt frame header must be truncated from the log, whatever that costs.
-    let holds_damage: bool = held > 0
-        && context
-            .checkpoint_needs
-            .damaged_frame()
-            .is_some_and(|first| log.ordinal(oldest) <= Some(log.ordinal_of(first)));
-    if held <= held_max && !holds_damage {
-        return false;
-    }
-    let entries = (applied + 1..=store.last()).filter_map(|index| store.get(index));
-    let blocks: u64 = entries
-        .map(|entry| u64::from(payload_blocks(&entry.header).unwrap_or(0)) + 1)
-        .sum();
-    (holds_damage || blocks * GROWN_BY_MIN <= held as u64 * context.config.geometry.segment_blocks())
-        && blocks <= log.free_blocks_in_reserve()
+/// A number for the log's segment at `ordinal` that stays the same when the log is truncated.
+fn position(context: &DiskContext, ordinal: usize) -> i128 {
+    i128::from(context.log.segments_begun()) - context.log.window_len() as i128 + ordinal as i128
 }

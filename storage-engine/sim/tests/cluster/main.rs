@@ -12,6 +12,7 @@
     reason = "a test"
 )]
 
+mod admission;
 mod background;
 mod bad_sectors;
 mod catch_up;

@@ -13,6 +13,7 @@ pub(crate) mod segments;
 pub(crate) mod shortages;
 pub(crate) mod status;
 pub(crate) mod stretch;
+pub(crate) mod tails;
 pub(crate) mod waiters;
 mod window;
 pub(crate) mod writers;

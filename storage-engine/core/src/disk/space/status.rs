@@ -41,7 +41,7 @@ impl DiskContext {
             segments: geometry.segment_count,
             reserve: u32::try_from(self.ledger.reserve()).unwrap_or(u32::MAX),
             live_blocks: self.live_blocks(),
-            charged_blocks: self.charged_blocks(),
+            charged_blocks: self.charged_blocks() + self.ledger.tails.charged_blocks(),
             transfer_blocks: self.ledger.transfer_blocks(),
             capacity_blocks: capacity_blocks(geometry),
             free_blocks: self.log.free_blocks(),

@@ -38,6 +38,8 @@ pub(crate) struct Writers {
     long_bytes: u64,
     short_bytes: u64,
     long_at: Timestamp,
+    /// All bytes since the start, and the time of the last.
+    total: (u64, Timestamp),
 }
 
 impl Writers {
@@ -45,11 +47,17 @@ impl Writers {
     pub(crate) fn wrote(&mut self, group: GroupId, bytes: u64, now: Timestamp) {
         let own: &mut Activity = self.latest.entry(group).or_default();
         (own.at, own.bytes, own.ticks) = (now, own.bytes + bytes, own.ticks | 1);
+        self.total = (self.total.0 + bytes, now);
         if bytes >= LONG_BYTES {
             (self.long_bytes, self.long_at) = (self.long_bytes + bytes, now);
         } else {
             self.short_bytes += bytes;
         }
+    }
+
+    /// The bytes of payload that were written since the start, and when the last were.
+    pub(crate) const fn total(&self) -> (u64, Timestamp) {
+        self.total
     }
 
     pub(crate) fn tick(&mut self, now: Timestamp) {

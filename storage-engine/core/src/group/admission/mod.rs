@@ -1,4 +1,5 @@
 //! Admission control for writes: before it proposes one, the leader checks that the replicas' disks have space for it.
+//! All payload comes in by [`payload`].
 //!
 //! # Which replicas count
 //! Every voter that has responded recently and is not lagging. A quorum could acknowledge the write, but the entry goes to the others
@@ -37,6 +38,7 @@
 //! [`Limits::full_wait`]: crate::config::Limits::full_wait
 
 mod demand;
+mod payload;
 mod zeros;
 
 use std::time::Duration;
@@ -48,6 +50,7 @@ use cairn_format::entry::EntryHeader;
 use cairn_format::peer::{GatewayResult, PeerEntry, RaftMessage};
 
 use self::demand::Waiting;
+pub(super) use self::payload::{Denial, Payload};
 use self::zeros::{Unapplied, index_growth};
 use super::Group;
 use super::follower_space::{NO_CAPACITY, REPORTED_AFTER};
@@ -197,7 +200,7 @@ struct Lack {
 
 impl Group {
     /// Whether `has_space` is true for the disks of all voters that count for admission, including a witness in use.
-    pub(super) fn all_have(&self, context: &DiskContext, has_space: impl Fn(Room) -> bool) -> bool {
+    fn all_have(&self, context: &DiskContext, has_space: impl Fn(Room) -> bool) -> bool {
         self.all_data_have(context, &has_space)
             && self
                 .witnessing
@@ -235,6 +238,12 @@ impl Group {
         } else {
             context.credit(self.spec.group)
         };
+        if self.map.is_witness() {
+            let index_blocks: u64 = self.map.witness_index_bytes() * INDEX_CHARGE / BLOCK_BYTES;
+            credit.room_blocks = credit
+                .room_blocks
+                .min(context.witness_share(self.map.space().stored() + index_blocks));
+        }
         if self
             .admission
             .lack
@@ -249,7 +258,7 @@ impl Group {
 
     /// The reply to a write for which there is no space now; `None` if it is admitted. The error lists the evicted map
     /// leaves that must be loaded to decide.
-    pub(super) fn refuse_for_space(
+    fn refuse_for_space(
         &mut self,
         context: &mut DiskContext,
         lba: Lba,
@@ -289,24 +298,11 @@ impl Group {
         refusal(is_overdue && grown.is_none_or(|grown| context.now.since(grown) > BIN_WAIT))
     }
 
-    /// The reply to restored blocks for which a disk has no capacity. They wait only if the recycle bin can free some,
-    /// since the restore worker can retry.
-    pub(super) fn refuse_restore(&mut self, context: &mut DiskContext, blocks: u64) -> Option<GatewayResult> {
-        if self.all_have(context, |room| room.room_blocks >= blocks) {
-            taken(&mut self.admission.full, blocks);
-            return None;
-        }
-        Some(match self.ask_bin(context, blocks) {
-            Some(_) => self.refuse_growth(context, blocks),
-            None => refusal(true),
-        })
-    }
-
     /// Asks the recycle bin to free `blocks` on the disks that lack them. If it has data on any, returns the time of
     /// the last deletion there.
     ///
     /// Unconfirmed appends are not subtracted here: a write that only waits for a confirmation needs no space.
-    pub(super) fn ask_bin(&self, context: &mut DiskContext, blocks: u64) -> Option<Timestamp> {
+    fn ask_bin(&self, context: &mut DiskContext, blocks: u64) -> Option<Timestamp> {
         if context.bin_waiters.is_bin_empty() {
             return None;
         }
@@ -419,7 +415,7 @@ impl Group {
     }
 
     /// The answer to zeros or a trim that cannot be admitted now. With `None`, the entry is to be proposed next.
-    pub(super) fn refuse_zeros(&mut self, context: &mut DiskContext, header: &EntryHeader) -> Option<GatewayResult> {
+    fn refuse_zeros(&mut self, context: &mut DiskContext, header: &EntryHeader) -> Option<GatewayResult> {
         let EntryHeader::Zero {
             lba,
             blocks: blocks @ LONG_TRIM_BLOCKS..,
@@ -477,7 +473,7 @@ impl Group {
     }
 
     /// Whether the disks have free segments for a write of `blocks`. If not, they are reserved for a retry.
-    pub(super) fn claim_free(&mut self, context: &mut DiskContext, blocks: u64) -> bool {
+    fn claim_free(&mut self, context: &mut DiskContext, blocks: u64) -> bool {
         let needed: u64 = self.admission.waiting.needed_for(context.now, blocks);
         let fits = |room: Room| room.free_blocks >= needed;
         let all_have: bool = self.all_have(context, fits);

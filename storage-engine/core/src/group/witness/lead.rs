@@ -70,6 +70,16 @@ pub(super) struct Mirroring {
     room_blocks_max: u64,
 }
 
+/// The blocks of a witness's capacity that an entry takes at most.
+pub(in crate::group) fn witness_blocks(header: &EntryHeader) -> u64 {
+    match header {
+        EntryHeader::Zero { blocks, .. } => {
+            (blocks.div_ceil(LEAF_SLOTS) * IndexSize::ZERO_LEAF_BYTES * INDEX_CHARGE).div_ceil(BLOCK_BYTES)
+        }
+        _ => header.payload_blocks().into(),
+    }
+}
+
 impl Mirroring {
     /// The highest committed index that is known to be durable on two data voters, under the current membership.
     fn mirrored_now(
@@ -259,21 +269,20 @@ impl Witnessing {
         self.witness_space(context, members, space)
     }
 
-    /// Whether flattening and restores must wait. They may use a quarter of the witness's free space, or half for
-    /// blocks that a reader waits for. The rest is for clients' writes, also of other volumes.
-    pub(in crate::group) fn spares_witness(
+    /// Whether the witness is not needed, or can take `blocks`. With a `part`, the proposer may use only that fraction
+    /// (1/n) of the space that the witness has had for the volume. The rest is for clients' writes.
+    pub(in crate::group) fn has_space(
         &self,
         context: &DiskContext,
         members: &Members,
         space: &FollowerSpace,
-        is_awaited: bool,
+        blocks: u64,
+        part: Option<u64>,
     ) -> bool {
-        let divisor: u64 = if is_awaited { 2 } else { 4 };
-        let mirroring: Option<&Mirroring> = self.mirroring.as_deref();
-        mirroring.filter(|own| own.sends_payload).is_some_and(|own| {
-            let room: Option<Room> = self.witness_space(context, members, space);
-            room.is_some_and(|room| room.room_blocks < own.room_blocks_max - own.room_blocks_max / divisor)
-        })
+        let most: u64 = self.mirroring.as_ref().map_or(0, |own| own.room_blocks_max);
+        let kept: u64 = part.map_or(0, |part| most - most / part);
+        self.needed_witness_space(context, members, space)
+            .is_none_or(|room| room.room_blocks >= blocks.max(kept))
     }
 
     /// If the witness is nearly full: the log index after which snapshots pin blocks on it. A new leader may not know
@@ -290,29 +299,11 @@ impl Witnessing {
         Some(mirroring.mirrored.index.max(LogIndex(mirroring.inherited)))
     }
 
-    /// Whether a client's write has to wait for space on the witness. It never fails for that: the data replica may return.
-    #[inline]
-    pub(in crate::group) fn waits_for_witness(
-        &mut self,
-        context: &DiskContext,
-        members: &Members,
-        space: &FollowerSpace,
-        header: &EntryHeader,
-    ) -> bool {
-        let Some(room) = self.needed_witness_space(context, members, space) else {
-            return false;
-        };
-        let blocks: u64 = match header {
-            EntryHeader::Zero { blocks, .. } => {
-                (blocks.div_ceil(LEAF_SLOTS) * IndexSize::ZERO_LEAF_BYTES * INDEX_CHARGE).div_ceil(BLOCK_BYTES)
-            }
-            _ => header.payload_blocks().into(),
-        };
-        let waits: bool = room.room_blocks < blocks;
-        if let Some(mirroring) = self.mirroring.as_mut().filter(|_| waits) {
-            mirroring.full_until = context.now.after(FULL_FOR);
+    /// Records that payload has to wait for space on the witness.
+    pub(in crate::group) fn note_full(&mut self, now: Timestamp) {
+        if let Some(mirroring) = &mut self.mirroring {
+            mirroring.full_until = now.after(FULL_FOR);
         }
-        waits
     }
 
     /// Whether writes have recently waited for space on the witness.

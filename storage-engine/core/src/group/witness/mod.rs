@@ -26,6 +26,7 @@ use cairn_format::member::MemberChange;
 use cairn_format::peer::{RaftKind, RaftMessage};
 use raft::ProgressState;
 
+pub(super) use self::lead::witness_blocks;
 use self::members::wanted_voters;
 use self::watch::{Observer, Watch};
 use super::{BASE, Group};
@@ -56,6 +57,8 @@ pub(super) struct Witnessing {
     timeouts: u32,
     /// On a data replica: the time until which it asks its leader to demote it.
     asks_until: Timestamp,
+    /// Whether the replica is counted among its disk's witnesses.
+    is_counted: bool,
 }
 
 impl Witnessing {
@@ -66,6 +69,12 @@ impl Witnessing {
 
     pub(super) fn stop_leading(&mut self) {
         (self.mirroring, self.needed_until, self.timeouts) = (None, Timestamp::default(), 0);
+    }
+
+    /// Keeps the disk's count of witnesses, which share its space, up to date.
+    pub(super) fn count(&mut self, context: &mut DiskContext, is_witness: bool) {
+        let was_witness: bool = std::mem::replace(&mut self.is_counted, is_witness);
+        context.ledger.witnesses = context.ledger.witnesses + usize::from(is_witness) - usize::from(was_witness);
     }
 
     fn is_needed(&self, now: Timestamp) -> bool {
