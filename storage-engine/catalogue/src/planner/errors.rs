@@ -103,6 +103,15 @@ pub enum Rejection {
         free: ByteSize,
     },
     #[error(
+        "it writes {needed} while a replica is missing, and may use {usable} of the witness on node {node}: bring that replica back, \
+         enlarge the witness's disk, or accept a single copy with `--witness-full alone`"
+    )]
+    NoSpaceOnWitness {
+        needed: ByteSize,
+        node: String,
+        usable: ByteSize,
+    },
+    #[error(
         "it would write to disk {disk} of node {node}, which is failing: wait until that is evacuated, or add a disk that can take its replicas"
     )]
     FailingDisk { disk: String, node: String },
