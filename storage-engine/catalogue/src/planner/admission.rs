@@ -2,11 +2,15 @@
 //!
 //! The work must find destinations and free space after all work that was already admitted (`forecast`). The caller
 //! serializes admissions until it has committed the work.
+//!
+//! Free space counts only as far as the core would let the work write it ([`writable_bytes`]).
 
 use std::collections::BTreeMap;
 
 use cairn_api::ids::{DiskId, GroupId, NodeId};
-use cairn_api::units::ByteSize;
+use cairn_api::spec::VolumeSpec;
+use cairn_api::units::{BLOCK_BYTES, ByteSize};
+use cairn_core::capacity::{BACKGROUND_WITNESS_PART, background_reserve_blocks, unusable_blocks, witness_share_blocks};
 use cairn_core::event::{Member, MemberKind};
 
 pub use super::errors::{Blocked, Rejection, Unmet};
@@ -18,10 +22,135 @@ use crate::command::{Command, MaintenanceCommand, PlacementCommand, Source};
 use crate::group::Group;
 use crate::layout::Candidate;
 use crate::member_changes::MemberChanges;
-use crate::observation::Observation;
+use crate::observation::{Observation, ReplicaReport};
 use crate::policy::{DrainRequest, PolicyChange};
-use crate::records::VolumeRecord;
+use crate::records::{ReplicaRecord, SnapshotPhase, SnapshotRecord, VolumeRecord};
 use crate::shape::{Shape, WITNESS_COUNT, WITNESS_POOL};
+use crate::undo::SnapshotKind;
+
+/// Work that writes to the disks that a volume has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Work {
+    /// A revert, which may use all that a client could.
+    Revert,
+    /// Flattening or a restore, which leave clients a reserve.
+    Copy,
+}
+
+/// What `work` can write to a disk after all unfinished work, if it writes to these `volumes` there.
+fn writable_bytes(targets: &Targets<'_>, own: &Candidate<'_>, work: Work, volumes: &[&VolumeRecord]) -> u64 {
+    let (mut writers, mut reverting): (u64, u64) = (volumes.len().max(1) as u64, 0);
+    for (other, replica) in targets.catalogue.replicas_on(own.disk.id) {
+        let Some(report) = targets.seen.replicas.get(&replica.id) else {
+            continue;
+        };
+        if volumes.iter().any(|volume| is_admitted_with(volume, other)) {
+            continue;
+        }
+        let is_reverting: bool = is_reverting(targets.catalogue, other, report);
+        writers += u64::from(is_reverting || report.holder.is_some());
+        if is_reverting {
+            // No replica knows what a revert has left to write. It is among the blocks that only snapshots have.
+            let in_snapshots: u64 = report.stored_bytes.saturating_sub(report.allocated_bytes);
+            reverting += in_snapshots.min(other.size_bytes);
+        }
+    }
+    let capacity_bytes: u64 = targets.seen.capacities.get(&own.disk.id).copied().unwrap_or(0);
+    let reserve: u64 = match work {
+        Work::Revert => 0,
+        Work::Copy => background_reserve_blocks(capacity_bytes / BLOCK_BYTES, writers + 1),
+    };
+    let unusable: u64 = unusable_blocks(own.disk.size_bytes / BLOCK_BYTES, writers, reserve) * BLOCK_BYTES;
+    targets.free_bytes(own.disk.id).saturating_sub(unusable + reverting)
+}
+
+/// Whether a revert of the volume is running, or was admitted after its replica made this report.
+fn is_reverting(catalogue: &Catalogue, volume: &VolumeRecord, report: &ReplicaReport) -> bool {
+    let is_unseen = |undo: &SnapshotRecord| {
+        matches!(undo.kind, SnapshotKind::BeforeRevert(_))
+            && (undo.phase == SnapshotPhase::Creating
+                || ReplicaReport::progress(undo.index.get(), None) > report.progress)
+    };
+    report.holder.is_some_and(|holder| holder.revert().is_some()) || catalogue.snapshots_of(volume.group).any(is_unseen)
+}
+
+/// Whether two volumes are the same, or are reserved for one request, which was admitted as a whole.
+fn is_admitted_with(volume: &VolumeRecord, other: &VolumeRecord) -> bool {
+    let [own, others] = [volume, other].map(|one| one.policy.protection.reservation().map(|record| &record.uid));
+    volume.group == other.group || (own.is_some() && own == others)
+}
+
+/// What a new clone or restore may take of a disk.
+fn spare_bytes(targets: &Targets<'_>, own: &Candidate<'_>) -> u64 {
+    let spare: u64 = targets.spare_bytes(own, targets.owed.all(own.disk.id));
+    spare.min(writable_bytes(targets, own, Work::Copy, &[]))
+}
+
+/// The volume's witness, if it would have to store what is written now because a data replica does not.
+fn needed_witness<'a>(seen: &Observation, volume: &'a VolumeRecord) -> Option<&'a ReplicaRecord> {
+    let stores = |replica: &&ReplicaRecord| {
+        seen.serves(replica.disk) && seen.replicas.get(&replica.id).is_some_and(|own| !own.lacks_room)
+    };
+    let mut witnesses = volume.replicas.iter().filter(|own| own.kind == MemberKind::Witness);
+    let witness: &ReplicaRecord = witnesses.find(|own| seen.serves(own.disk))?;
+    (volume.data_replicas().filter(stores).count() < WITNESS_COUNT).then_some(witness)
+}
+
+/// Checks that a witness can take `bytes`, of the part of its disk that is left after `taken_bytes`.
+fn check_witness(
+    targets: &Targets<'_>,
+    (volume, witness): (&VolumeRecord, &ReplicaRecord),
+    work: Work,
+    (bytes, taken_bytes): (u64, u64),
+    is_new: bool,
+) -> Result<(), Rejection> {
+    let Some(own) = targets.layout.disks.get(&witness.disk) else {
+        return Ok(());
+    };
+    let replicas = targets.catalogue.replicas_on(witness.disk);
+    let witnesses: usize = replicas.filter(|(_, own)| own.kind == MemberKind::Witness).count() + usize::from(is_new);
+    let report: Option<&ReplicaReport> = targets.seen.replicas.get(&witness.id).filter(|_| !is_new);
+    let held: u64 = report.map_or(0, |own| own.stored_bytes) / BLOCK_BYTES;
+    let free: u64 = writable_bytes(targets, own, Work::Revert, &[volume]).saturating_sub(taken_bytes) / BLOCK_BYTES;
+    let share: u64 = witness_share_blocks(free, held, witnesses) * BLOCK_BYTES;
+    let usable: u64 = match work {
+        Work::Revert => share,
+        Work::Copy => share / BACKGROUND_WITNESS_PART,
+    };
+    if usable < bytes {
+        return Err(Rejection::NoSpaceOnWitness {
+            needed: ByteSize(bytes),
+            node: own.node.name.clone(),
+            usable: ByteSize(usable),
+        });
+    }
+    Ok(())
+}
+
+/// Admits a clone that may not go on alone if its witness, which is beside its source's, is not needed or can take the
+/// data. That is overestimated unless it was `measured`.
+pub fn witness_of_clone(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    source: &Source,
+    measured: Option<u64>,
+) -> Result<(), Rejection> {
+    let volume: Option<&VolumeRecord> = catalogue.volumes.get(&source.group);
+    let Some(needed) = volume.and_then(|volume| Some((volume, needed_witness(seen, volume)?))) else {
+        return Ok(());
+    };
+    let bytes: u64 = measured.unwrap_or_else(|| clone_bytes_max(catalogue, seen, needed.0, source));
+    let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
+    check_witness(&targets, needed, Work::Copy, (bytes, 0), true)
+}
+
+fn clone_bytes_max(catalogue: &Catalogue, seen: &Observation, volume: &VolumeRecord, source: &Source) -> u64 {
+    let snapshot = source
+        .snapshot
+        .and_then(|id| catalogue.snapshots.get(&(source.group, id)));
+    let size_bytes: u64 = snapshot.map_or(volume.size_bytes, |snapshot| snapshot.size_bytes);
+    space::inherited_bytes(catalogue, seen, volume, snapshot.is_some()).min(size_bytes)
+}
 
 /// Admits a clone if each disk of its source has the free space to flatten it. Unreachable disks are not checked. The
 /// snapshot's data is overestimated unless it was `measured`.
@@ -34,12 +163,7 @@ pub fn clone(
     let Some(volume) = catalogue.volumes.get(&source.group) else {
         return Ok(());
     };
-    let snapshot = source
-        .snapshot
-        .and_then(|id| catalogue.snapshots.get(&(source.group, id)));
-    let size_bytes: u64 = snapshot.map_or(volume.size_bytes, |snapshot| snapshot.size_bytes);
-    let bytes: u64 =
-        measured.unwrap_or_else(|| space::inherited_bytes(catalogue, seen, volume, snapshot.is_some()).min(size_bytes));
+    let bytes: u64 = measured.unwrap_or_else(|| clone_bytes_max(catalogue, seen, volume, source));
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
     let disks: Vec<DiskId> = volume
         .data_replicas()
@@ -54,7 +178,7 @@ pub fn clone(
     {
         refuse_failing(seen, own)?;
         let owed: u64 = targets.owed.all(own.disk.id);
-        if targets.spare_bytes(own, owed) < bytes {
+        if spare_bytes(&targets, own) < bytes {
             return Err(Rejection::NoSpaceForClone {
                 volume: volume.name.clone(),
                 needed: ByteSize(bytes),
@@ -81,36 +205,45 @@ pub fn reverts(catalogue: &Catalogue, seen: &Observation, writes: &[(&VolumeReco
         failing: [].into(),
         ..seen.clone()
     };
-    check_space_for_writes(catalogue, &as_if_sound, writes)
+    check_space_for_writes(catalogue, &as_if_sound, Work::Revert, writes)
 }
 
-/// Checks that the disk of each of the volume's replicas has `bytes` of free space.
+/// Checks that `bytes` can be restored to the disks that the volume has.
 pub fn space_on_own_disks(
     catalogue: &Catalogue,
     seen: &Observation,
     volume: &VolumeRecord,
     bytes: u64,
 ) -> Result<(), Rejection> {
-    check_space_for_writes(catalogue, seen, &[(volume, bytes)])
+    check_space_for_writes(catalogue, seen, Work::Copy, &[(volume, bytes)])
 }
 
 fn check_space_for_writes(
     catalogue: &Catalogue,
     seen: &Observation,
+    work: Work,
     writes: &[(&VolumeRecord, u64)],
 ) -> Result<(), Rejection> {
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
-    let mut sums: BTreeMap<DiskId, u64> = BTreeMap::new();
-    for (volume, bytes) in writes {
+    let mut sums: BTreeMap<DiskId, (u64, Vec<&VolumeRecord>)> = BTreeMap::new();
+    let mut on_witnesses: BTreeMap<DiskId, u64> = BTreeMap::new();
+    for &(volume, bytes) in writes {
         for replica in volume.data_replicas().filter(|replica| seen.serves(replica.disk)) {
-            let sum: &mut u64 = sums.entry(replica.disk).or_default();
-            *sum = sum.saturating_add(*bytes);
+            let (sum, volumes) = sums.entry(replica.disk).or_default();
+            *sum = sum.saturating_add(bytes);
+            volumes.push(volume);
+        }
+        let may_go_alone: bool = VolumeSpec::from_labels(&volume.policy.labels).witness_full == Some(true);
+        if let Some(witness) = needed_witness(seen, volume).filter(|_| !may_go_alone) {
+            let taken: &mut u64 = on_witnesses.entry(witness.disk).or_default();
+            check_witness(&targets, (volume, witness), work, (bytes, *taken), false)?;
+            *taken += bytes;
         }
     }
     let disks: Vec<DiskId> = sums.keys().copied().collect();
     for own in targets.layout.get(&disks) {
-        let bytes: u64 = sums[&own.disk.id];
-        let free: u64 = own.free_bytes.saturating_sub(targets.owed.all(own.disk.id));
+        let (bytes, ref volumes) = sums[&own.disk.id];
+        let free: u64 = writable_bytes(&targets, own, work, volumes);
         if free < bytes {
             refuse_failing(seen, own)?;
             return Err(Rejection::NoSpaceForWrites {
@@ -127,7 +260,7 @@ fn check_space_for_writes(
 /// The disks that lack the free space for `bytes` of data, and so can take only the witness of a restore.
 pub fn lacking_space_for(catalogue: &Catalogue, seen: &Observation, bytes: u64) -> Vec<DiskId> {
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
-    let is_full = |own: &&Candidate<'_>| targets.spare_bytes(own, targets.owed.all(own.disk.id)) < bytes;
+    let is_full = |own: &&Candidate<'_>| spare_bytes(&targets, own) < bytes;
     Vec::from_iter(targets.layout.disks.values().filter(is_full).map(|own| own.disk.id))
 }
 

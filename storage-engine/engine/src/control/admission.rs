@@ -27,12 +27,17 @@ pub(super) struct Turn<'a> {
 /// On the meta leader: observes the cluster, and then takes the admission lock.
 pub(super) async fn turn(engine: &Arc<Engine>) -> Result<Turn<'_>, Status> {
     let seen: Observation = observe::everything(engine, &*engine.meta.barrier().await?).await;
+    Ok(turn_with(engine, seen).await)
+}
+
+/// Takes the admission lock, to judge a request by an earlier observation.
+pub(super) async fn turn_with(engine: &Engine, seen: Observation) -> Turn<'_> {
     let held: MutexGuard<'_, ()> = engine.planning.lock_admission().await;
-    Ok(Turn {
+    Turn {
         catalogue: engine.meta.view(),
         seen,
         _held: held,
-    })
+    }
 }
 
 /// The status of a request that the cluster's present state does not allow.

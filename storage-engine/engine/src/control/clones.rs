@@ -104,6 +104,27 @@ async fn admit_content(
     }
 }
 
+/// Refuses a clone that could not be flattened. Its data is measured only if an estimate does not fit.
+async fn admit_space(
+    engine: &Arc<Engine>,
+    turn: &Turn<'_>,
+    wanted: &WantedVolume<'_>,
+    source: &Source,
+) -> Result<(), Status> {
+    let WantedVolume { request, spec, .. } = wanted;
+    let admit = |measured: Option<u64>| {
+        admission::clone(&turn.catalogue, &turn.seen, source, measured)?;
+        match spec.witness_full {
+            Some(true) => Ok(()),
+            _ => admission::witness_of_clone(&turn.catalogue, &turn.seen, source, measured),
+        }
+    };
+    if admit(None).is_err() {
+        admit(diff::data_bytes(engine, &request.source_volume, &request.source_snapshot).await).map_err(rejected)?;
+    }
+    Ok(())
+}
+
 /// Plans a clone of the request's source, or finds the identical clone that exists already.
 pub(super) async fn plan(engine: &Arc<Engine>, turn: &Turn<'_>, wanted: &WantedVolume<'_>) -> Result<Creation, Status> {
     let WantedVolume { request, spec, .. } = wanted;
@@ -141,10 +162,7 @@ pub(super) async fn plan(engine: &Arc<Engine>, turn: &Turn<'_>, wanted: &WantedV
         return Ok(Creation::Exists(group));
     }
     admit_content(engine, catalogue, request).await?;
-    let admit = |measured: Option<u64>| admission::clone(catalogue, &turn.seen, &asked.source, measured);
-    if admit(None).is_err() {
-        admit(diff::data_bytes(engine, &request.source_volume, &request.source_snapshot).await).map_err(rejected)?;
-    }
+    admit_space(engine, turn, wanted, &asked.source).await?;
     // A clone reads its source's blocks from the same disks.
     let places: Vec<(NodeId, DiskId)> = volume.replicas.iter().map(|one| (one.node, one.disk)).collect();
     tracing::info!(clone = request.name, of = volume.name, "a clone is asked for");

@@ -24,7 +24,7 @@ use cairn_core::membership::generation_of;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
-use super::admission::{Trial, Turn, rejected, turn};
+use super::admission::{Trial, Turn, rejected, turn_with};
 use super::volume_leader::{self, Found, Leader};
 use super::{attach, create_snapshot, exempt, points, sharing};
 use crate::clock::now_unix_s;
@@ -208,7 +208,7 @@ pub(super) async fn revert(
         ));
     }
     let actor: api::Actor = actor_of(volume, &request)?;
-    let mut reverted_epoch: u64 = 0;
+    let (mut reverted_epoch, mut observed): (u64, Option<Observation>) = (0, None);
     if let Some(undo) = catalogue.snapshot_by_name(volume.group, &request.undo_snapshot) {
         admit_repetition(engine, &catalogue, volume, undo).await?;
     } else {
@@ -219,9 +219,8 @@ pub(super) async fn revert(
             // An empty target asks only for the check, which a client does before it keeps a recovery point.
             admit(engine, &catalogue, &[(volume, request.to.is_empty())]).await?;
         }
-        let turn: Turn<'_> = turn(engine).await?;
-        admission::revert(&turn.catalogue, &turn.seen, volume, request.write_bytes).map_err(rejected)?;
-        drop(turn);
+        let seen: &Observation = observed.insert(observe::everything(engine, &catalogue).await);
+        admission::revert(&catalogue, seen, volume, request.write_bytes).map_err(rejected)?;
         let detached: Epoch = require_detached(engine, &catalogue, volume).await?;
         // The revert attaches the volume, and detaches it again.
         reverted_epoch = detached.next().next().get();
@@ -244,7 +243,16 @@ pub(super) async fn revert(
     };
     let refused: Status =
         Status::failed_precondition("it was attached again, or the snapshot was deleted, before the revert began");
+    // The space is checked again under the lock, which is not held while the volume's own group is asked.
+    let turn: Option<Turn<'_>> = match observed {
+        Some(seen) => Some(turn_with(engine, seen).await),
+        None => None,
+    };
+    if let Some(turn) = &turn {
+        admission::revert(&turn.catalogue, &turn.seen, volume, request.write_bytes).map_err(rejected)?;
+    }
     let outcome: Outcome = exempt::execute(engine, &Command::Undo(command), actor).await?;
+    drop(turn);
     create_snapshot::until_taken(engine, volume, outcome, refused).await?;
     let undo = api::GetSnapshotRequest {
         volume: request.volume,
