@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_api::ids::GroupId;
+use cairn_api::history::Revert;
+use cairn_api::ids::{GroupId, LogIndex};
 
 use super::{GIB, Scene};
 use crate::placement::{self, PlacementRequest};
@@ -48,6 +49,20 @@ fn clones_and_restores_count_each_other() {
         refusal.contains("node n2") && refusal.contains("5 GiB is reserved"),
         "{refusal}"
     );
+}
+
+#[test]
+fn a_revert_needs_the_margin_too_and_counts_a_running_one() {
+    let scene = Scene::new(1, &[&[1], &[1]]);
+    let (catalogue, mut seen) = (&scene.catalogue, scene.seen());
+    let free: u64 = seen.free_bytes(disk(1)).unwrap();
+    let admits = |seen: &_, bytes: u64| admission::revert(catalogue, seen, &catalogue.volumes[&FIRST], bytes).is_ok();
+    assert!(admits(&seen, free - (6 << 20)) && !admits(&seen, free - (5 << 20)));
+    let other = catalogue.volumes[&FIRST.next()].replicas[0].id;
+    let (target, begun) = (LogIndex(5), LogIndex(9));
+    let report = seen.replicas.get_mut(&other).unwrap();
+    (report.holder, report.stored_bytes) = (Some(Revert { target, begun }.into()), GIB);
+    assert!(admits(&seen, free - 2 * GIB) && !admits(&seen, free - GIB));
 }
 
 #[test]

@@ -58,6 +58,35 @@ fn every_count_is_reached_from_two_and_back_with_or_without_a_spare_node() {
 }
 
 #[test]
+fn work_is_refused_only_if_a_needed_witness_cannot_take_it() {
+    let mut scene = Scene::new(3, &[&[1, 2, 3]]);
+    scene.pool(&[3], WITNESS_POOL);
+    scene.reach_count(2);
+    let source = crate::Source {
+        group: VOLUME,
+        ..Default::default()
+    };
+    let admitted = |scene: &Scene, mib: u64| {
+        let (catalogue, mut seen) = (&scene.catalogue, scene.seen());
+        let witness = seen.nodes.iter_mut().find(|report| report.node == node(3)).unwrap();
+        witness.disks = Ok(vec![(disk(3), 100 << 20)]);
+        let volume = &catalogue.volumes[&VOLUME];
+        [
+            admission::revert(catalogue, &seen, volume, mib << 20),
+            admission::space_on_own_disks(catalogue, &seen, volume, mib << 20),
+            admission::witness_of_clone(catalogue, &seen, &source, Some(mib << 20)),
+        ]
+        .map(|verdict| verdict.is_ok())
+    };
+    assert_eq!(admitted(&scene, 200), [true; 3]);
+    scene.silence(&[2]);
+    assert_eq!(admitted(&scene, 10), [true; 3]);
+    assert_eq!(admitted(&scene, 20), [true, true, false]);
+    assert_eq!(admitted(&scene, 90), [true, false, false]);
+    assert_eq!(admitted(&scene, 99), [false; 3]);
+}
+
+#[test]
 fn a_witness_prefers_its_pool_and_no_data_goes_there() {
     let mut scene = Scene::new(4, &[&[1]]);
     scene.pool(&[3], WITNESS_POOL);
