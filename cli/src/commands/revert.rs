@@ -9,6 +9,7 @@ use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use cairn_backup::{parse_instant, time_text};
 use cairn_client::{Pauses, revert};
+use tokio::time::{Instant, timeout_at};
 
 use super::creation;
 use super::volume::{request_volume, wait_until_ready};
@@ -21,16 +22,14 @@ use crate::progress::Waiting;
 use crate::views::{PointListView, PointView, RevertView, View as _};
 
 pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliError> {
+    // The steps of a revert have a timeout each, and the command has one for all.
+    let deadline: Instant = Instant::now() + context.engines.timeout();
     let (name, Some(to)): (&str, &Option<String>) = (&args.name, &args.to) else {
-        return cancel(context, &args.name).await;
+        return cancel(context, &args.name, deadline).await;
     };
-    let plan: RevertPlan = revert::plan(
-        &context.engines,
-        name,
-        to,
-        moments::relative(to).or_else(|| parse_instant(to).ok()),
-    )
-    .await?;
+    let unix_s: Option<u64> = moments::relative(to).or_else(|| parse_instant(to).ok());
+    let planning = revert::plan(&context.engines, name, to, unix_s);
+    let plan: RevertPlan = until(context, deadline, "the revert was not planned", planning).await?;
     match args.preview.as_deref() {
         Some("") => return preview(context, args, &plan, &format!("{name}-preview")).await,
         Some(new) => return preview(context, args, &plan, new).await,
@@ -65,16 +64,52 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
     } else {
         remark(&planned.table());
     }
-    let waited: Result<(), CliError> = complete(context, name, &plan, &undo).await;
-    waited.map_err(|error| match error.kind {
-        Kind::Unavailable => error.with_remedy(format!(
-            "it may be in progress: cairn volume revert {name} --to {} --undo-snapshot {undo}",
-            plan.to
-        )),
-        _ => error,
-    })?;
-    warn_of_losses(&context.renewed(), name).await;
+    let beginning = revert::begin(&context.engines, name, &plan, &undo);
+    let progress: RevertProgress = until(context, deadline, "the revert was not confirmed", beginning)
+        .await
+        .map_err(|error| match error.kind {
+            Kind::Unavailable | Kind::Failed => unfinished(error, "may have begun", name, &plan.to, &undo),
+            _ => error,
+        })?;
+    let following = follow(context, name, &undo, progress);
+    until(context, deadline, "the revert has not ended", following)
+        .await
+        .map_err(|error| unfinished(error, "has begun", name, &plan.to, &undo))?;
+    _ = timeout_at(deadline, warn_of_losses(context, name)).await;
     context.output.show(&RevertView::new(name, &plan, Some(undo)))
+}
+
+/// Runs a step of the command, and fails with `what` has not happened if the deadline passes first.
+async fn until<T>(
+    context: &Context,
+    deadline: Instant,
+    what: &str,
+    step: impl Future<Output = Result<T, CliError>>,
+) -> Result<T, CliError> {
+    let late = |_| Err(context.engines.too_late(what, "", "allow more time with --timeout"));
+    timeout_at(deadline, Box::pin(step)).await.unwrap_or_else(late)
+}
+
+/// Adds to an error that the volume may have changed, so that neither a person nor a script takes it for a refusal.
+fn unfinished(error: CliError, state: &str, name: &str, to: &str, undo: &str) -> CliError {
+    let kind: Kind = match error.kind {
+        Kind::Unavailable | Kind::Conflict => error.kind,
+        _ => Kind::Incomplete,
+    };
+    let remedy: String = match kind {
+        Kind::Conflict => format!("`cairn volume show {name}` says whether it is still being reverted"),
+        _ => format!(
+            "wait for it with `cairn volume revert {name} --to {to} --undo-snapshot {undo} --timeout 60m`, or take it back \
+             with `cairn volume revert {name} --cancel`"
+        ),
+    };
+    let what: String = format!("{}; the revert of volume '{name}' {state}", error.what);
+    CliError {
+        kind,
+        what,
+        remedy,
+        ..error
+    }
 }
 
 /// Whether the existing volume `there` cannot be the preview. For a target that is a snapshot already, which may have
@@ -98,8 +133,7 @@ async fn warn_of_losses(context: &Context, name: &str) {
     }
 }
 
-async fn complete(context: &Context, name: &str, plan: &RevertPlan, undo: &str) -> Result<(), CliError> {
-    let mut progress: RevertProgress = revert::begin(&context.engines, name, plan, undo).await?;
+async fn follow(context: &Context, name: &str, undo: &str, mut progress: RevertProgress) -> Result<(), CliError> {
     let (waiting, mut pauses, mut reported): (Waiting, Pauses, Vec<String>) =
         (Waiting::start(), Pauses::start(), vec![String::new()]);
     while !progress.done {
@@ -197,7 +231,7 @@ async fn is_last_cancelled(context: &Context, name: &str, doing: &str) -> Result
     Ok(progress.is_err_and(|error| error.kind == Kind::Conflict))
 }
 
-async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
+async fn cancel(context: &Context, name: &str, deadline: Instant) -> Result<(), CliError> {
     let volume: control::Volume = context.volume(name).await?;
     if let Some(record) = volume
         .reservation()
@@ -219,14 +253,23 @@ async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
         }
     }
     remark("The revert is cancelled. Restoring the content that it began with.");
-    let mut pauses = Pauses::start();
-    loop {
-        let volume: control::Volume = context.renewed().volume(name).await?;
-        if !volume.leader.is_empty() && volume.attachment() != AttachedTo::Revert {
-            return context.renewed().show_volume(&volume).await;
+    let restored = async {
+        let mut pauses = Pauses::start();
+        loop {
+            let volume: control::Volume = context.volume(name).await?;
+            if !volume.leader.is_empty() && volume.attachment() != AttachedTo::Revert {
+                return context.show_volume(&volume).await;
+            }
+            pauses.next().await;
         }
-        pauses.next().await;
-    }
+    };
+    until(context, deadline, "the earlier content was not restored", restored)
+        .await
+        .map_err(|error| {
+            error.with_remedy(format!(
+                "the cancellation goes on: `cairn volume show {name}` says when it has ended"
+            ))
+        })
 }
 
 pub(crate) async fn points(context: &Context, name: &str) -> Result<(), CliError> {
@@ -262,4 +305,28 @@ pub(crate) async fn points(context: &Context, name: &str) -> Result<(), CliError
         previous_revision,
         rollout_point: Point::of(rollout.point).map(Point::name),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::{exit_code, report};
+
+    #[test]
+    fn no_error_after_the_beginning_looks_like_a_refusal() {
+        for (kind, exit) in [
+            (Kind::Failed, 7),
+            (Kind::NotFound, 7),
+            (Kind::Precondition, 7),
+            (Kind::Unavailable, 5),
+        ] {
+            let error = unfinished(CliError::new(kind, "it broke", ""), "has begun", "v", "s", "u");
+            let text = report(&error);
+            assert_eq!(exit_code(error.kind), exit);
+            assert!(
+                text.contains("has begun") && text.contains("--to s --undo-snapshot u"),
+                "{text}"
+            );
+        }
+    }
 }
