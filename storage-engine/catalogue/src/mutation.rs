@@ -15,7 +15,8 @@ pub(crate) use mutated;
 
 /// A bug that can be injected.
 #[cfg(feature = "mutations")]
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::Display, strum::VariantArray)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Mutation {
     /// A move is cancelled while its voters change.
     CancelledWhileSwitching,

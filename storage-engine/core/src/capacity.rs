@@ -27,7 +27,7 @@ pub(crate) fn needed_segments(geometry: &Geometry) -> usize {
 
 /// The disk's usable capacity in blocks. It excludes reserved, spare and open segments, and a sixteenth of the rest is
 /// left for garbage. On a fuller disk, collection would copy more than sixteen blocks for each one that it frees.
-pub(crate) fn capacity_blocks(geometry: &Geometry) -> u64 {
+pub fn capacity_blocks(geometry: &Geometry) -> u64 {
     let kept = needed_segments(geometry) + spare_segments(geometry) + HEADS;
     let segments = (geometry.segment_count as usize).saturating_sub(kept);
     let blocks = segments as u64 * (geometry.segment_blocks() - 1);

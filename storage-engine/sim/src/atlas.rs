@@ -16,14 +16,14 @@
 //!   lagging peer it can then form a quorum that lacks an acknowledged write. So bit rot hits only what later frames vouch for
 //!   ([`WRITES_TO_VOUCH`]). After a lost or misdirected write, the node does not crash until a frame is durable that was composed after
 //!   that write was acknowledged.
+//! - **No damage where the number of copies is not the atlas's to know.** The planner moves replicas as it likes, and a witness on a small
+//!   disk may leave its volume with one copy. The planner's clusters lose whole disks instead, if the catalogue shows that they can.
 //!
 //! # Faults that are not restricted
 //! Any number of nodes may crash and tear their writes in flight: the log exists for that. Transient read errors and reported write
 //! errors are not restricted either.
 
 use std::collections::BTreeSet;
-
-use crate::scenario::Scenario;
 
 /// Completed writes after which one is vouched for by a frame that is durable itself: two frames are in flight at most, so
 /// that the third was composed when the first was known to be done; one more for a frame that was lost itself.
@@ -37,6 +37,7 @@ struct Volume {
     replacing: Option<(usize, usize)>,
 }
 
+#[derive(Default)]
 pub struct Atlas {
     volumes: Vec<Volume>,
     damaged: BTreeSet<usize>,
@@ -50,22 +51,7 @@ impl Volume {
 }
 
 impl Atlas {
-    pub fn new(scenario: &Scenario) -> Self {
-        Self::of(scenario.volumes.iter().map(|volume| volume.members.clone()))
-    }
-
-    fn of(volumes: impl Iterator<Item = Vec<usize>>) -> Self {
-        let volume = |members| Volume {
-            members,
-            replacing: None,
-        };
-        Self {
-            volumes: volumes.map(volume).collect(),
-            damaged: BTreeSet::new(),
-        }
-    }
-
-    /// Minds another volume, whose replicas are never replaced.
+    /// Minds another volume.
     pub fn add(&mut self, members: Vec<usize>) {
         self.volumes.push(Volume {
             members,
@@ -125,7 +111,9 @@ mod tests {
     use super::*;
 
     fn atlas(volumes: &[&[usize]]) -> Atlas {
-        Atlas::of(volumes.iter().map(|members| members.to_vec()))
+        let mut atlas = Atlas::default();
+        volumes.iter().for_each(|members| atlas.add(members.to_vec()));
+        atlas
     }
 
     #[test]

@@ -1,19 +1,17 @@
 //! The kinds of invariant that a run checks, and the conversion of a panic into a violation.
 //!
-//! A violation is classified by the tag that begins its message, such as `[durable]`, or else by the source file that panicked.
+//! A violation is classified by the first tag in its message, such as `[durable]`, or else by the source file that panicked.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
-use serde::{Deserialize, Serialize};
-
-/// How often each thing has happened.
-pub type Counts = BTreeMap<String, u64>;
+use serde::Serialize;
+use strum::EnumString;
 
 /// What was violated.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, EnumString)]
+#[strum(serialize_all = "lowercase")]
 pub enum Check {
     /// A block's history: each sector is a register.
     History,
@@ -39,6 +37,8 @@ pub enum Check {
     Stuck,
     /// Nothing is overwritten that the last durable checkpoint names.
     Checkpoint,
+    /// No disk is filled beyond its capacity, and no checkpoint lacks a segment.
+    Ledger,
     /// A disk is declared failed only if something is wrong with it.
     Disk,
     /// A client is told errors only for reasons.
@@ -52,7 +52,7 @@ pub enum Check {
 }
 
 /// A violation.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Violation {
     pub check: Check,
     /// Where in the source.
@@ -60,32 +60,13 @@ pub struct Violation {
     pub message: String,
 }
 
-impl Check {
-    const WORDS: [(&'static str, Self); 16] = [
-        ("[history] ", Self::History),
-        ("[content] ", Self::Content),
-        ("[durable] ", Self::Durable),
-        ("[equal] ", Self::Equal),
-        ("[changes] ", Self::Changes),
-        ("[replay] ", Self::Replay),
-        ("[bounds] ", Self::Bounds),
-        ("[liveness] ", Self::Liveness),
-        ("[lease] ", Self::Lease),
-        ("[raft] ", Self::Raft),
-        ("[stuck] ", Self::Stuck),
-        ("[checkpoint] ", Self::Checkpoint),
-        ("[disk] ", Self::Disk),
-        ("[error] ", Self::Error),
-        ("[plaintext] ", Self::Plaintext),
-        ("[efficiency] ", Self::Efficiency),
-    ];
-}
-
 impl Violation {
     fn of(message: &str, place: &str) -> Self {
-        let found = Check::WORDS
-            .iter()
-            .find_map(|(word, check)| message.strip_prefix(word).map(|rest| (*check, rest)));
+        // `assert_eq!` puts its own words first.
+        let found = message.match_indices('[').find_map(|(at, _)| {
+            let (tag, rest) = message[at + 1..].split_once("] ")?;
+            Some((tag.parse().ok()?, rest))
+        });
         // The judges' own words are theirs to choose.
         let (check, rest) = found.unwrap_or_else(|| {
             let check = match place {
@@ -152,6 +133,8 @@ mod tests {
             catching(|| panic!("index out of range")).unwrap_err().check,
             Check::Panic
         );
+        let unequal = catching(|| assert_eq!([1], [2], "[replay] the digests")).unwrap_err();
+        assert_eq!(unequal.check, Check::Replay);
         assert_eq!(catching(|| 7), Ok(7));
     }
 }

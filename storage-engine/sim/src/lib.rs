@@ -11,27 +11,23 @@
     reason = "a simulator stops at the first thing that is not as it must be"
 )]
 
-pub mod aged;
 mod aim;
 pub mod atlas;
 pub mod campaign;
 pub mod capped;
 pub mod check;
 pub mod cluster;
-pub mod control_plane;
+pub mod coverage;
 pub mod disk;
-pub mod idle;
 mod invariants;
-pub mod lost;
 pub mod mutant;
 pub mod network;
 pub mod node;
-pub mod reverts;
 pub mod rows;
 pub mod run;
 pub mod scenario;
 pub mod shrink;
 pub mod trace;
+pub mod trials;
 pub mod wire;
-pub mod witness;
 pub mod workload;

@@ -9,7 +9,7 @@ use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_core::Core;
 use cairn_core::config::CoreConfig;
-use cairn_core::event::{CommandError, CommandId, CommandReply, DeviceId, Event, RecoverySummary};
+use cairn_core::event::{CommandError, CommandId, CommandReply, DeviceId, Event, RecoverySummary, SpaceStatus};
 use cairn_core::map::{BlockMap, Slot};
 use cairn_core::time::Timestamp;
 
@@ -93,10 +93,8 @@ pub struct Node {
     pub is_startable: Option<bool>,
     /// The clients for which it has asked to take a shared volume over, unless a test has taken them.
     pub takeovers: Vec<ClientId>,
-    /// Leaves of maps that it has read back in this life, as far as it has told.
-    pub pages_read: u64,
-    /// It has told in this life how much room its disk has.
-    pub has_told_room: bool,
+    /// What it has last reported in this life.
+    pub space: Option<SpaceStatus>,
 }
 
 impl Node {
@@ -132,8 +130,7 @@ impl Node {
             caught_up_bytes: 0,
             is_startable: None,
             takeovers: Vec::new(),
-            pages_read: 0,
-            has_told_room: false,
+            space: None,
         }
     }
 
@@ -196,7 +193,6 @@ impl Node {
         self.leaders.clear();
         self.applied.clear();
         self.skipped.clear();
-        self.pages_read = 0;
-        self.has_told_room = false;
+        self.space = None;
     }
 }

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_core::log::recovery::{Row, Rows};
-use serde::de::Error;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Serialize, Serializer};
 
 /// How many recoveries met which row; in JSON an object by the rows' names.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -48,31 +47,17 @@ impl Serialize for RowCounts {
     }
 }
 
-impl<'de> Deserialize<'de> for RowCounts {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let named = BTreeMap::<String, u64>::deserialize(deserializer)?;
-        let row_of = |(name, count): (String, u64)| {
-            let row =
-                Row::named(&name).ok_or_else(|| D::Error::custom(format!("the recovery table has no row {name}")))?;
-            Ok((row, count))
-        };
-        named.into_iter().map(row_of).collect::<Result<_, _>>().map(Self)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn counts_are_written_by_name_and_read_back() {
+    fn counts_are_written_by_name() {
         let mut counts = RowCounts::default();
         counts.count([Row::Nothing, Row::DiskTooShort].into_iter().collect());
         counts.count([Row::Nothing].into_iter().collect());
         let text = serde_json::to_string(&counts).unwrap();
         assert_eq!(text, r#"{"nothing":2,"disk-too-short":1}"#);
-        assert_eq!(serde_json::from_str::<RowCounts>(&text).unwrap(), counts);
-        assert!(serde_json::from_str::<RowCounts>(r#"{"nowhere":1}"#).is_err());
     }
 
     #[test]

@@ -1,14 +1,28 @@
 //! Shrinks a failing scenario by delta debugging (Zeller and Hildebrandt, 2002), as long as it fails in the same way.
 //!
-//! Faults are removed first: in halves, then in quarters, and so on. Volumes, clients and time follow, and then unusual latencies and
-//! settings. The number of attempts is bounded, so the result may not be minimal, but it is always a scenario that failed.
+//! Faults are removed first: in halves, then in quarters, and so on. Volumes, clients and time follow. Then every feature and setting is
+//! tried at its default, whatever fields a scenario has. The number of attempts is bounded, so the result may not be minimal, but it is always a scenario that failed.
+
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::check::{Check, Violation};
 use crate::run::{Watch, run};
-use crate::scenario::{Fault, Scenario};
+use crate::scenario::{Scenario, VolumePlan};
 
 /// Scenarios tried for one failure.
 const TRIES_MAX: usize = 400;
+
+/// The fields that others depend on, or that are made smaller in other ways.
+const STRUCTURE: [&str; 7] = [
+    "seed",
+    "nodes",
+    "volumes",
+    "heal_at_us",
+    "heal_order",
+    "blocks",
+    "members",
+];
 
 struct Shrinker {
     best: Scenario,
@@ -32,19 +46,38 @@ pub fn shrink(scenario: &Scenario, watch: Watch, violation: &Violation) -> (Scen
     (shrinker.best, shrinker.violation)
 }
 
-/// Whether two violations are of one kind; panics are, if they are of one place.
+fn value_of(plan: &impl Serialize) -> Value {
+    serde_json::to_value(plan).unwrap()
+}
+
+/// A scenario as a file has it: without the fields that have their defaults.
+pub fn to_json(scenario: &Scenario) -> String {
+    let prune = |object: &mut Value, defaults: Value| {
+        object
+            .as_object_mut()
+            .unwrap()
+            .retain(|field, own| *own != defaults[field])
+    };
+    let mut value: Value = value_of(scenario);
+    for volume in value["volumes"].as_array_mut().unwrap() {
+        prune(volume, value_of(&VolumePlan::default()));
+    }
+    prune(&mut value, value_of(&Scenario::default()));
+    value.to_string()
+}
+
+/// Whether two violations are of one kind. A wrong value may show in many places; the others must be of one place.
 fn is_alike(one: &Violation, other: &Violation) -> bool {
-    one.check == other.check && (one.check != Check::Panic || one.place == other.place)
+    one.check == other.check && (one.check == Check::History || one.place == other.place)
 }
 
 impl Shrinker {
     fn go(&mut self) {
         loop {
             let before = self.best.clone();
+            self.shorter();
             self.fewer_faults();
             self.fewer_volumes();
-            self.fewer_clients();
-            self.shorter();
             self.plainer();
             if self.best == before || self.tries >= TRIES_MAX {
                 return;
@@ -84,41 +117,14 @@ impl Shrinker {
     }
 
     fn fewer_volumes(&mut self) {
-        let mut volume = self.best.volumes.len();
-        while volume > 0 && self.best.volumes.len() > 1 {
-            volume -= 1;
-            let mut candidate = self.best.clone();
+        for volume in (0..self.best.volumes.len()).rev() {
+            let mut candidate: Scenario = self.best.clone();
             candidate.volumes.remove(volume);
-            candidate
-                .faults
-                .retain_mut(|planned| planned.fault.volumes_mut().into_iter().all(|named| *named != volume));
-            let named = candidate
-                .faults
-                .iter_mut()
-                .flat_map(|planned| planned.fault.volumes_mut());
-            named.filter(|named| **named > volume).for_each(|named| *named -= 1);
-            self.attempt(candidate);
-        }
-    }
-
-    fn fewer_clients(&mut self) {
-        for volume in 0..self.best.volumes.len() {
-            let mut candidate = self.best.clone();
-            candidate.volumes[volume].clones = false;
-            self.attempt(candidate);
-            let mut candidate = self.best.clone();
-            (candidate.volumes[volume].snapshots, candidate.volumes[volume].clones) = (false, false);
-            self.attempt(candidate);
-            let mut client = self.best.volumes[volume].clients.len();
-            while client > 1 {
-                client -= 1;
-                let is_moved = self.best.faults.iter().any(|planned| {
-                    matches!(planned.fault, Fault::Move { volume: of, client: moved, .. } if of == volume && moved >= client)
-                });
-                if is_moved {
-                    continue;
-                }
-                let mut candidate = self.best.clone();
+            if self.attempt(candidate) {
+                continue;
+            }
+            for client in (0..self.best.volumes[volume].clients.len()).rev() {
+                let mut candidate: Scenario = self.best.clone();
                 candidate.volumes[volume].clients.remove(client);
                 self.attempt(candidate);
             }
@@ -136,20 +142,18 @@ impl Shrinker {
         }
     }
 
-    /// Ordinary clocks, links and disks.
     fn plainer(&mut self) {
-        let usual: [fn(&mut Scenario); 6] = [
-            |scenario| scenario.drift_ppm.iter_mut().for_each(|ppm| *ppm = 0),
-            |scenario| scenario.link_latency_us = (20, 300),
-            |scenario| scenario.write_latency_us = (60, 900),
-            |scenario| scenario.read_latency_us = (40, 300),
-            |scenario| scenario.volumes.iter_mut().for_each(|volume| volume.hot_blocks = 0),
-            |scenario| scenario.volumes.iter_mut().for_each(|volume| volume.encrypted = false),
-        ];
-        for change in usual {
-            let mut candidate = self.best.clone();
-            change(&mut candidate);
-            self.attempt(candidate);
+        let mut objects: Vec<(String, Value)> = vec![(String::new(), value_of(&Scenario::default()))];
+        let volume = |number: usize| (format!("/volumes/{number}"), value_of(&VolumePlan::default()));
+        objects.extend((0..self.best.volumes.len()).map(volume));
+        for (path, defaults) in objects {
+            for (field, default) in defaults.as_object().unwrap() {
+                let mut candidate: Value = value_of(&self.best);
+                *candidate.pointer_mut(&format!("{path}/{field}")).unwrap() = default.clone();
+                if !STRUCTURE.contains(&field.as_str()) {
+                    self.attempt(serde_json::from_value(candidate).unwrap());
+                }
+            }
         }
     }
 }

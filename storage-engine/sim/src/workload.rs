@@ -11,7 +11,9 @@ use cairn_history::content::SECTOR;
 use cairn_history::register::{History, OpId, Writer};
 use cairn_history::rng::Rng;
 
-const BLOCK_SECTORS: u64 = 8;
+pub const BLOCK_SECTORS: u64 = 8;
+/// The length of each write of a sweep: 1 MiB.
+const SWEEP_BLOCKS: u64 = 256;
 
 /// What share of requests is of which kind, in percent; the rest reads.
 #[derive(Clone, Copy, Debug)]
@@ -59,8 +61,6 @@ pub struct Client {
     pub refused: Option<BlockError>,
     pub depth: usize,
     pub may_write: bool,
-    /// It asks for nothing before.
-    pub next_at: u64,
 }
 
 impl Client {
@@ -102,8 +102,15 @@ pub struct Workload {
     /// Requests fall into the first so many blocks.
     pub window_blocks: u64,
     pub blocks_max: u64,
-    /// Half of the requests fall into the first so many blocks, so that clients meet; 0 for none.
+    /// Half of the requests fall into so many blocks from `hot_first` on, so that clients meet; 0 for none.
     pub hot_blocks: u64,
+    pub hot_first: u64,
+    /// Blocks that are written in order before anything else.
+    pub sweep: Range<u64>,
+    /// The first so many blocks have data that nothing shares, so no write there may be refused for lack of space.
+    pub overwritable_blocks: u64,
+    /// A revert may refuse requests.
+    pub is_reverted: bool,
     /// What the disks can have lost or refuse to read is damage that was put there: an I/O error is no violation.
     pub tolerates_io_errors: bool,
     /// Disks that have acknowledged a write and not made it: their copies do not count, and nobody could know.
@@ -128,6 +135,10 @@ impl Workload {
             window_blocks,
             blocks_max: 24,
             hot_blocks: 0,
+            hot_first: 0,
+            sweep: 0..0,
+            overwritable_blocks: 0,
+            is_reverted: false,
             tolerates_io_errors: false,
             liars: 0,
             rng: Rng::new(seed ^ 0x574F_524B),
@@ -159,7 +170,6 @@ impl Workload {
             refused: None,
             depth: 4,
             may_write: true,
-            next_at: cluster.now,
         });
     }
 
@@ -178,6 +188,12 @@ impl Workload {
         }
         self.forget_reads(&client);
         self.history.left(cluster.now, client.number);
+    }
+
+    pub fn close_all(&mut self, cluster: &mut Cluster) {
+        (0..self.clients.len())
+            .rev()
+            .for_each(|index| self.close(cluster, index));
     }
 
     fn forget_reads(&mut self, client: &Client) {
@@ -288,6 +304,8 @@ impl Workload {
     fn finish(&mut self, cluster: &Cluster, index: usize, request: Request, result: Result<BlockReply, BlockError>) {
         let now = cluster.now;
         let number = self.clients[index].number;
+        let meets_revert: bool = self.is_reverted && matches!(&result, Err(BlockError::Io(why)) if why == "the volume is being reverted");
+        let may_fail: bool = meets_revert || self.may_fail(cluster, &request.sectors);
         self.finished += 1;
         match (request.kind, result) {
             (Kind::Read(op), reply @ Ok(_)) => {
@@ -306,10 +324,13 @@ impl Workload {
             }
             (Kind::Flush, Ok(BlockReply::Done)) => {}
             (Kind::Write(op), Err(error)) => {
-                let expected = matches!(
-                    error,
-                    BlockError::Fenced { .. } | BlockError::Busy { .. } | BlockError::NoSpace
-                ) || (self.tolerates_io_errors && matches!(error, BlockError::Io(_)));
+                let expected: bool = match error {
+                    BlockError::Fenced { .. } | BlockError::Busy { .. } => true,
+                    BlockError::NoSpace => {
+                        cluster.fullest_permille > 400 && request.sectors.end > self.overwritable_blocks * BLOCK_SECTORS
+                    }
+                    _ => may_fail && matches!(error, BlockError::Io(_)),
+                };
                 self.refusals += 1;
                 assert!(
                     expected,
@@ -321,12 +342,18 @@ impl Workload {
                     self.clients[index].refused = Some(error);
                 }
             }
-            (Kind::Read(op), Err(BlockError::Io(_))) if self.tolerates_io_errors => {
+            (Kind::Read(op), Err(BlockError::Io(_))) if may_fail => {
                 self.refusals += 1;
                 self.history.forget_read(op);
             }
             (_, other) => panic!("[error] client {number}: {:?} ended with {other:?}", request.sectors),
         }
+    }
+
+    /// Whether the faults explain an I/O error in these sectors.
+    pub fn may_fail(&self, cluster: &Cluster, sectors: &Range<u64>) -> bool {
+        let blocks: Range<u64> = sectors.start / BLOCK_SECTORS..sectors.end.div_ceil(BLOCK_SECTORS);
+        self.tolerates_io_errors || cluster.corrupted.range(blocks).next().is_some()
     }
 
     /// The payload of an acknowledged write is on the media of a majority.
@@ -350,17 +377,24 @@ impl Workload {
         let mix = self.mix;
         let dice = self.rng.below(100);
         let writes = self.clients[index].may_write && self.clients[index].refused.is_none();
+        if writes && !self.sweep.is_empty() {
+            let blocks: Range<u64> = self.sweep.start..self.sweep.end.min(self.sweep.start + SWEEP_BLOCKS);
+            let is_sent: bool =
+                self.submit_write(cluster, index, blocks.start * BLOCK_SECTORS..blocks.end * BLOCK_SECTORS);
+            self.sweep.start = if is_sent { blocks.end } else { blocks.start };
+            return is_sent;
+        }
         let sizes = [1, 1, 1, 2, 4, self.blocks_max];
         let blocks = self
             .rng
             .between(1, sizes[self.rng.clone().pick(sizes.len())])
             .min(self.window_blocks);
-        let window = if self.hot_blocks > 0 && self.rng.chance(50) {
-            self.hot_blocks.clamp(blocks, self.window_blocks)
+        let last: u64 = self.window_blocks - blocks;
+        let first: u64 = if self.hot_blocks > 0 && self.rng.chance(50) {
+            last.min(self.hot_first + self.rng.below(self.hot_blocks.saturating_sub(blocks) + 1))
         } else {
-            self.window_blocks
+            self.rng.below(last + 1)
         };
-        let first = self.rng.below(window - blocks + 1);
         let aligned = first * BLOCK_SECTORS..(first + blocks) * BLOCK_SECTORS;
         let (write, unaligned) = (mix.write, mix.write + mix.unaligned);
         let (trim, zero) = (unaligned + mix.trim, unaligned + mix.trim + mix.zero);
@@ -377,48 +411,31 @@ impl Workload {
         } else {
             aligned
         };
-        let process = self.clients[index].writer().process;
-        if self.history.is_being_written_by(process, &sectors) {
-            return false;
+        let writer: Writer = self.clients[index].writer();
+        if dice < unaligned || self.history.is_being_written_by(writer.process, &sectors) {
+            return self.submit_write(cluster, index, sectors);
         }
-        let (offset, length) = (
+        let (offset, length): (u64, u64) = (
             sectors.start * SECTOR as u64,
             (sectors.end - sectors.start) * SECTOR as u64,
         );
-        let writer = self.clients[index].writer();
-        if dice < unaligned {
-            self.submit_write(cluster, index, sectors);
+        let op = self.history.begin_write(cluster.now, writer, sectors.clone(), 0);
+        let request = if dice < trim {
+            BlockOp::Trim { offset, length }
         } else {
-            let op = self.history.begin_write(cluster.now, writer, sectors.clone(), 0);
-            let request = if dice < trim {
-                BlockOp::Trim { offset, length }
-            } else {
-                ops::write_zeroes(offset, length, self.rng.chance(50))
-            };
-            self.submit(cluster, index, request, Kind::Write(op), sectors, 0);
-        }
+            ops::write_zeroes(offset, length, self.rng.chance(50))
+        };
+        self.overwritable_blocks = 0;
+        self.submit(cluster, index, request, Kind::Write(op), sectors, 0);
         true
     }
 
-    /// Lets the last client write a block and read another: a volume that does both serves.
-    pub fn submit_probe(&mut self, cluster: &mut Cluster) {
-        let Some(index) = self.clients.len().checked_sub(1) else {
-            return;
-        };
-        let writable = (0..self.window_blocks).find(|block| {
-            let sectors = block * BLOCK_SECTORS..(block + 1) * BLOCK_SECTORS;
-            !self
-                .history
-                .is_being_written_by(self.clients[index].writer().process, &sectors)
-        });
-        if let Some(block) = writable {
-            self.submit_write(cluster, index, block * BLOCK_SECTORS..(block + 1) * BLOCK_SECTORS);
+    /// Lets a client write, unless its process is writing one of these sectors already.
+    pub fn submit_write(&mut self, cluster: &mut Cluster, index: usize, sectors: Range<u64>) -> bool {
+        let writer: Writer = self.clients[index].writer();
+        if self.history.is_being_written_by(writer.process, &sectors) {
+            return false;
         }
-        let last = self.window_blocks - 1;
-        self.submit_read(cluster, index, last * BLOCK_SECTORS..(last + 1) * BLOCK_SECTORS);
-    }
-
-    fn submit_write(&mut self, cluster: &mut Cluster, index: usize, sectors: Range<u64>) {
         let length = (sectors.end - sectors.start) * SECTOR as u64;
         let stamp = self.history.stamps(sectors.end - sectors.start);
         let mut data = Vec::with_capacity(usize::try_from(length).unwrap());
@@ -432,13 +449,13 @@ impl Workload {
             sectors.end - 1,
             stamp + (sectors.end - sectors.start) - 1,
         );
-        let writer = self.clients[index].writer();
         let op = self.history.begin_write(cluster.now, writer, sectors.clone(), stamp);
         let request = ops::write(sectors.start * SECTOR as u64, data);
         self.submit(cluster, index, request, Kind::Write(op), sectors, stamp);
+        true
     }
 
-    fn submit_read(&mut self, cluster: &mut Cluster, index: usize, sectors: Range<u64>) {
+    pub fn submit_read(&mut self, cluster: &mut Cluster, index: usize, sectors: Range<u64>) {
         let op = self.history.begin_read(cluster.now, sectors.clone());
         let length = u32::try_from((sectors.end - sectors.start) * SECTOR as u64).unwrap();
         let request = ops::read(sectors.start * SECTOR as u64, length);

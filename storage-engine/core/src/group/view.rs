@@ -70,6 +70,11 @@ impl<'a> ReplicaView<'a> {
         self.0.members.applied()
     }
 
+    /// The holder of the volume's attachment, as of the replica's applied index.
+    pub fn holder(self) -> cairn_api::holder::Holder {
+        self.0.attachment.holder()
+    }
+
     /// A checksum of what every member has applied, a witness too: the last term, the attachment, the standing, the size and the members.
     pub fn state_checksum(self) -> u32 {
         let (group, members): (&Group, &Membership) = (self.0, self.membership());

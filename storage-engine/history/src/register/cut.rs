@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::{EventKind, History, OpId, value_at};
+use super::{EventKind, History, NOBODY, OpId, Possible, Sector, place, value_at};
 
 /// A snapshot under test: the interval in which it was taken, and the values that its sectors may have.
 #[derive(Clone)]
@@ -65,54 +65,86 @@ impl History {
 
     /// Checks the `values` that were read from the snapshot, from sector `first` on.
     pub fn check_cut(&mut self, cut: &mut Cut, first: u64, values: &[u64]) {
-        for (place, value) in (first..).zip(values) {
+        for (at, value) in (first..).zip(values) {
             self.checked += 1;
-            let is_possible = cut.base[super::place(place)] == *value || cut.more.contains(&(place, *value));
+            let is_possible = cut.base[place(at)] == *value || cut.more.contains(&(at, *value));
             assert!(
                 is_possible,
-                "sector {place} of the state between {} and {} is {value}, which it was not then:\n{}",
+                "sector {at} of the state between {} and {} is {value}, which it was not then:\n{}",
                 cut.asked,
                 cut.answered,
-                self.events_of(place)
+                self.events_of(at)
             );
-            let before = cut.seen[super::place(place)].replace(*value);
+            let before = cut.seen[place(at)].replace(*value);
             assert!(
                 before.is_none_or(|before| before == *value),
-                "sector {place} of the state between {} and {} was {before:?} and is {value} now",
+                "sector {at} of the state between {} and {} was {before:?} and is {value} now",
                 cut.asked,
                 cut.answered
             );
         }
     }
 
-    /// Checks that all values read from the snapshot so far belong to a single instant.
-    pub fn check_one_moment(&self, cut: &Cut) {
-        let logged_writes = self.logged_writes();
-        let mut writes_of: BTreeMap<u64, Vec<&LoggedWrite>> = BTreeMap::new();
-        for write in &logged_writes {
-            for place in write.sectors.clone() {
-                writes_of.entry(place).or_default().push(write);
+    /// Makes one of these snapshots the present state, as a revert does. Whatever was under way has no effect any more.
+    pub fn reset(&mut self, now: u64, cuts: &[&Cut]) {
+        (self.writes, self.orphans, self.refuted) = Default::default();
+        let sector = |(base, seen): (&u64, &Option<u64>)| Sector {
+            base: seen.unwrap_or(*base),
+            base_at: now,
+            possible: Vec::new(),
+        };
+        self.sectors = cuts[0].base.iter().zip(&cuts[0].seen).map(sector).collect();
+        for cut in cuts {
+            let more = cut
+                .more
+                .iter()
+                .copied()
+                .filter(|(at, _)| cut.seen[place(*at)].is_none());
+            let known = (0..).zip(cut.base.iter().zip(&cut.seen).map(|(base, seen)| seen.unwrap_or(*base)));
+            // The volume may have been expanded, and written there, while the snapshot was being taken.
+            let writes = self.log.iter().filter(|write| write.at <= cut.answered);
+            let beyond = writes.flat_map(|write| {
+                let sectors: Range<u64> = write.sectors.start.max(cut.len())..write.sectors.end;
+                sectors.map(|at| (at, value_at(write.stamp, at - write.sectors.start)))
+            });
+            let others = known
+                .chain(more)
+                .chain(beyond)
+                .filter(|(at, value)| *value != self.value_of(*at));
+            for (at, value) in Vec::from_iter(others) {
+                let (op, closed_at): (OpId, Option<u64>) = (NOBODY, Some(now));
+                self.sectors_of(&(at..at + 1))[0]
+                    .possible
+                    .push(Possible { op, value, closed_at });
             }
         }
+        self.resets.push(now);
+    }
+
+    /// Checks that all values read from the snapshot so far belong to a single instant.
+    pub fn check_one_moment(&self, cut: &Cut) {
+        let since: u64 = self.resets.iter().copied().rfind(|at| *at <= cut.asked).unwrap_or(0);
+        let mut writes: Vec<LoggedWrite> = self.logged_writes();
+        writes.retain(|write| write.began >= since);
+        let within = |write: &LoggedWrite| write.sectors.start..write.sectors.end.min(cut.len());
+        // When the write of each sector's value ended. Zeros that were also written explicitly are ambiguous.
+        let mut ended: Vec<Option<u64>> = cut.seen.iter().map(|seen| seen.filter(|value| *value == 0)).collect();
         let (mut after, mut before) = ((cut.asked, None), (cut.answered, None));
-        for (place, value) in (0..)
-            .zip(&cut.seen)
-            .filter_map(|(place, value)| Some((place, (*value)?)))
-        {
-            let writes = writes_of.get(&place).map_or(&[][..], Vec::as_slice);
-            let Some((began, ended)) = life_of(place, value, writes) else {
-                continue;
-            };
-            if began > after.0 {
-                after = (began, Some(place));
+        for write in &writes {
+            let is_shown = |at: &u64| cut.seen[place(*at)] == Some(value_at(write.stamp, at - write.sectors.start));
+            for at in within(write).filter(is_shown) {
+                ended[place(at)] = write.ended.filter(|_| write.stamp != 0);
+                if write.stamp != 0 && write.began > after.0 {
+                    after = (write.began, Some(at));
+                }
             }
-            let later = writes
-                .iter()
-                .filter(|write| ended.is_some_and(|ended| ended < write.began));
-            if let Some(end) = later.filter_map(|write| write.acknowledged).min()
-                && end < before.0
+        }
+        for write in &writes {
+            let overwrites = |at: &u64| ended[place(*at)].is_some_and(|ended| ended < write.began);
+            if let Some(end) = write.acknowledged.filter(|end| *end < before.0)
+                && let Some(at) = within(write).find(overwrites)
             {
-                before = (end, Some(place));
+                before = (end, Some(at));
             }
         }
         let story = |place: Option<u64>| place.map_or_else(String::new, |place| self.events_of(place));
@@ -149,19 +181,6 @@ impl History {
         }
         logged_writes.into_values().collect()
     }
-}
-
-/// When the write of this value began, and when it ended; `None` if that write is ambiguous, as for zeros that were
-/// also written explicitly.
-fn life_of(place: u64, value: u64, writes: &[&LoggedWrite]) -> Option<(u64, Option<u64>)> {
-    if value == 0 {
-        let is_zeroed = writes.iter().any(|write| write.stamp == 0);
-        return (!is_zeroed).then_some((0, Some(0)));
-    }
-    let leaves =
-        |write: &&&LoggedWrite| write.stamp != 0 && value_at(write.stamp, place - write.sectors.start) == value;
-    let write = writes.iter().find(leaves)?;
-    Some((write.began, write.ended))
 }
 
 #[cfg(test)]
@@ -229,6 +248,20 @@ mod tests {
     #[should_panic(expected = "is of no moment")]
     fn two_moments_are_none() {
         two_in_a_row(|_, second| [0, second]);
+    }
+
+    #[test]
+    fn a_reset_takes_later_writes_back_and_later_snapshots_show_that() {
+        let mut history = History::default();
+        let old = written(&mut history, 1, 2, 0);
+        let op = history.begin_cut(3, 2);
+        let racing = written(&mut history, 4, 5, 1);
+        let cut = history.end_cut(6, op);
+        let new = written(&mut history, 7, 8, 0);
+        history.reset(9, &[&cut]);
+        assert!(history.may_hold(0, old) && !history.may_hold(0, new));
+        assert!(history.may_hold(1, racing) && history.may_hold(1, 0));
+        cut_of(&mut history, 10, 11, &[old, racing]);
     }
 
     #[test]

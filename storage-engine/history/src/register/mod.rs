@@ -119,6 +119,8 @@ pub struct History {
     served: BTreeMap<u64, u64>,
     /// Pending writes that a read has proved never took effect, each with the sector that proves it.
     refuted: BTreeMap<OpId, u64>,
+    /// When the state was replaced by a snapshot's.
+    resets: Vec<u64>,
     op_last: u64,
     stamp_last: u64,
     log: Vec<Event>,
@@ -386,6 +388,11 @@ impl History {
                 self.refuted.insert(op, number);
             }
         }
+    }
+
+    /// The last value that the sector is known to have had.
+    pub fn value_of(&self, sector: u64) -> u64 {
+        self.sectors.get(place(sector)).map_or(0, |sector| sector.base)
     }
 
     /// Whether the sector may hold the value now.

@@ -1,7 +1,7 @@
 //! Clusters on capped links and disks, checked for efficiency: throughput against the cap, bytes sent and read for each byte stored,
 //! a neighbour's latency, and no election or overlong queue without a fault.
 //!
-//! A seed chooses one of the [`TRIALS`] in turn, and draws its hardware and its load: 1 to 16 writers, 512 bytes to 4 MiB, queue depths
+//! Each of the [`TRIALS`] draws its hardware and its load: 1 to 16 writers, 512 bytes to 4 MiB, queue depths
 //! to 256. All times are simulated, so the machine's speed decides nothing.
 
 mod recovery;
@@ -11,19 +11,19 @@ mod world;
 
 use cairn_history::rng::Rng;
 
-use crate::check::{Counts, Violation, catching};
 use crate::cluster::Setup;
 use crate::mutant::Mutant;
+use crate::run::Watch;
 pub use world::{Hardware, KIB, MIB, Pattern, World};
 
 /// What a trial is made from.
-struct Draw {
+pub(crate) struct Draw {
     rng: Rng,
     mutant: Mutant,
 }
 
 /// A figure of a trial, and the most that it may be.
-struct Figure {
+pub(crate) struct Figure {
     name: &'static str,
     value: f64,
     max: f64,
@@ -31,7 +31,9 @@ struct Figure {
 
 type Trial = fn(&mut Draw) -> (World, Vec<Figure>);
 
-const TRIALS: [(&str, Trial); 9] = [
+/// The first is short, and is drawn most often.
+pub(crate) const TRIALS: [(&str, Trial); 15] = [
+    ("a burst and a restart", recovery::burst_and_restart),
     ("writers on 1 GbE", steady::writers_on_lan),
     ("writers or readers behind a gateway", steady::behind_a_gateway),
     ("writers on slow disks", steady::writers_on_slow_disks),
@@ -41,6 +43,11 @@ const TRIALS: [(&str, Trial); 9] = [
     ("an idle rebuild", recovery::idle_rebuild),
     ("a rebuild under load", recovery::rebuild_under_load),
     ("a state transfer of few changes", recovery::few_changes),
+    ("long writes beside a witness", witness::long_writes),
+    ("small writes beside a witness", witness::small_writes),
+    ("a data follower stops", witness::follower_stops),
+    ("a data follower returns to a full link", witness::follower_returns),
+    ("the leader is killed beside a witness", witness::leader_is_killed),
 ];
 
 impl Draw {
@@ -88,34 +95,9 @@ impl Figure {
     }
 }
 
-/// Runs one seed. With `is_printing` it prints its figures.
-pub fn run(seed: u64, is_printing: bool, mutant: Mutant) -> Result<Counts, Violation> {
-    catching(|| {
-        let (title, trial): (&str, Trial) = TRIALS[usize::try_from(seed % TRIALS.len() as u64).unwrap()];
-        judge(seed, (title, trial), is_printing, mutant);
-        Counts::from([(title.to_owned(), 1)])
-    })
-}
-
-/// Runs one of the trials of volumes with a witness, in turn by `number`. Returns its title.
-pub(crate) fn check_witness(seed: u64, number: u64, is_printing: bool, mutant: Mutant) -> &'static str {
-    let (title, trial): (&str, Trial) =
-        witness::TRIALS[usize::try_from(number % witness::TRIALS.len() as u64).unwrap()];
-    judge(seed, (title, trial), is_printing, mutant);
-    title
-}
-
-/// The short trial that ends every seed with random faults.
-pub(crate) fn check_briefly(seed: u64, mutant: Mutant) {
-    judge(
-        seed,
-        ("a burst and a restart", recovery::burst_and_restart),
-        false,
-        mutant,
-    );
-}
-
-fn judge(seed: u64, (title, trial): (&str, Trial), is_printing: bool, mutant: Mutant) {
+/// Runs the trial at a place of [`TRIALS`]. A trace has its figures.
+pub(crate) fn judge(seed: u64, place: usize, Watch { is_printing, mutant }: Watch) {
+    let (title, trial): (&str, Trial) = TRIALS[place];
     let (mut world, mut figures): (World, Vec<Figure>) = trial(&mut Draw {
         rng: Rng::new(seed),
         mutant,

@@ -1,15 +1,7 @@
 //! Trials of volumes with two replicas and a witness: what the witness costs without a fault, and how long a fault stalls writes.
 
-use super::{Draw, Figure, Hardware, KIB, MIB, Pattern, Trial, World};
+use super::{Draw, Figure, Hardware, KIB, MIB, Pattern, World};
 use crate::cluster::{MILLISECOND, SECOND};
-
-pub(super) const TRIALS: [(&str, Trial); 5] = [
-    ("long writes beside a witness", long_writes),
-    ("small writes beside a witness", small_writes),
-    ("a data follower stops", follower_stops),
-    ("a data follower returns to a full link", follower_returns),
-    ("the leader is killed beside a witness", leader_is_killed),
-];
 
 fn world_on(draw: &mut Draw, hardware: Hardware) -> World {
     let mut world: World = draw.world(hardware);
@@ -48,14 +40,14 @@ fn start_long_writes(draw: &mut Draw) -> World {
     world
 }
 
-fn long_writes(draw: &mut Draw) -> (World, Vec<Figure>) {
+pub(super) fn long_writes(draw: &mut Draw) -> (World, Vec<Figure>) {
     let mut world: World = start_long_writes(draw);
     world.run(SECOND);
     let figures: Vec<Figure> = saturated(&mut world);
     (world, figures)
 }
 
-fn small_writes(draw: &mut Draw) -> (World, Vec<Figure>) {
+pub(super) fn small_writes(draw: &mut Draw) -> (World, Vec<Figure>) {
     let hardware: Hardware = draw.choose(&[Hardware::Lan, Hardware::Cloud, Hardware::HardDisk]);
     let mut world: World = world_on(draw, hardware);
     world.add_volume(16 * MIB, 0);
@@ -74,7 +66,7 @@ fn longest_write(world: &mut World, max_ms: f64) -> Figure {
     Figure::ratio("longest_write_ms", longest, MILLISECOND, max_ms)
 }
 
-fn follower_stops(draw: &mut Draw) -> (World, Vec<Figure>) {
+pub(super) fn follower_stops(draw: &mut Draw) -> (World, Vec<Figure>) {
     let mut world: World = world_on(draw, Hardware::Lan);
     world.add_volume(16 * MIB, 0);
     let depth: u64 = draw.choose(&[1, 8]);
@@ -100,7 +92,7 @@ fn follower_stops(draw: &mut Draw) -> (World, Vec<Figure>) {
 }
 
 /// The witness must not go on sharing the link.
-fn follower_returns(draw: &mut Draw) -> (World, Vec<Figure>) {
+pub(super) fn follower_returns(draw: &mut Draw) -> (World, Vec<Figure>) {
     let mut world: World = start_long_writes(draw);
     world.run(SECOND / 4);
     world.cluster.kill(1);
@@ -115,7 +107,7 @@ fn follower_returns(draw: &mut Draw) -> (World, Vec<Figure>) {
     (world, figures)
 }
 
-fn leader_is_killed(draw: &mut Draw) -> (World, Vec<Figure>) {
+pub(super) fn leader_is_killed(draw: &mut Draw) -> (World, Vec<Figure>) {
     let mut world: World = world_on(draw, Hardware::Lan);
     world.add_volume(16 * MIB, 3);
     world.start(0..1, Pattern::DATABASE, u64::MAX);

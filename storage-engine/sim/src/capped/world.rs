@@ -10,6 +10,7 @@ use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::config::Limits;
 use cairn_core::event::{DeviceId, GroupSpec, GroupStatus, Member, MemberChange, MemberKind};
+use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, MICROSECOND, MILLISECOND, SECOND, Setup, commands, member, ops};
 use crate::disk::timing::DiskCaps;
@@ -19,7 +20,7 @@ pub const MIB: u64 = 1 << 20;
 /// What may be queued to a link without a fault: one window, and a long request of each of 16 gateways.
 const QUEUE_BYTES_MAX: usize = 36 << 20;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Hardware {
     /// 1 GbE, and SSDs whose writes take 3 ms.
     Lan,
@@ -51,7 +52,7 @@ impl Hardware {
         }
     }
 
-    fn apply(self, setup: &mut Setup) {
+    pub(crate) fn apply(self, setup: &mut Setup) {
         let micros: [u64; 3] = match self {
             Self::Lan => [3000, 100, 100],
             Self::Cloud => [600, 600, 750],

@@ -19,13 +19,13 @@ use cairn_format::listing::StoredLeaf;
 use cairn_format::page::{LEAF_SLOTS, LeafKey, LeafPage, PageSlots};
 use cairn_format::superblock::Geometry;
 use cairn_format::table::{Table, TableSnapshot};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::Cluster;
 use crate::disk::SimDisk;
 
 /// What checkpoints and collection have done.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct SpaceCounts {
     /// Checkpoints that became durable.
     pub checkpoints: u64,

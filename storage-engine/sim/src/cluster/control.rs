@@ -20,6 +20,9 @@ use crate::node::DeviceResult;
 /// After so many tenths of a second a replica that is behind is behind for lack of space, if it has none.
 const FIT_AFTER: usize = 300;
 
+/// Of the commands whose replies nobody waits for.
+pub(super) const UNAWAITED: CommandId = CommandId(u64::MAX);
+
 /// Who opens a device.
 #[derive(Clone, Copy)]
 enum Opener {
@@ -55,6 +58,11 @@ impl Cluster {
         let id = CommandId(self.next_name());
         self.deliver(number, Event::Command { id, command });
         id
+    }
+
+    /// Sends a command, and drops its reply.
+    pub fn tell(&mut self, number: usize, command: Command) {
+        self.deliver(number, Event::Command { id: UNAWAITED, command });
     }
 
     pub fn command(&mut self, number: usize, command: Command) -> Result<CommandReply, CommandError> {

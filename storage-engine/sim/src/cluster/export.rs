@@ -45,7 +45,10 @@ impl Cluster {
             return 0;
         };
         self.load_maps(number);
-        let (region, is_harmed): (Region<'_>, bool) = (self.region(number), self.nodes[number].disk.was_harmed);
+        let (region, is_harmed): (Region<'_>, bool) = (
+            self.region(number),
+            self.nodes[number].disk.was_harmed || !self.corrupted.is_empty(),
+        );
         let mut compared: usize = 0;
         for status in groups.iter().filter(|status| status.spec.size_blocks > 0) {
             let group: GroupId = status.spec.group;

@@ -259,6 +259,10 @@ pub struct Cluster {
     pub rows: RowCounts,
     /// What checkpoints and collection have done on all disks.
     pub space: SpaceCounts,
+    /// The addresses, in any volume, at which a run has corrupted payload. Requests there may fail.
+    pub corrupted: BTreeSet<u64>,
+    /// The highest use that a disk has reported, in thousandths of its capacity.
+    pub fullest_permille: u16,
     /// What leaders have last reported.
     pub differences: BTreeMap<GroupId, Difference>,
     links: BTreeMap<(usize, usize), Link>,
@@ -324,6 +328,8 @@ impl Cluster {
             secrets: secrets::Secrets::default(),
             rows: RowCounts::default(),
             space: SpaceCounts::default(),
+            corrupted: BTreeSet::new(),
+            fullest_permille: 0,
             differences: BTreeMap::new(),
         };
         for from in 0..cluster.nodes.len() {
@@ -474,12 +480,12 @@ impl Cluster {
             !core.is_checkpoint_starved(),
             "[ledger] a checkpoint of node {number} finds no free segment"
         );
-        // A run has no planner that would rebuild one replica: it replaces the disk.
+        // A run does not rebuild one replica: it replaces the disk.
         if let Some(why) = core.lost_replica().filter(|_| self.takes_notice).map(str::to_owned) {
             return self.on_disk_failed(number, why);
         }
         self.carry_out(number, &mut effects);
-        for group in self.invariants.turned(number, &self.nodes[number]) {
+        for group in self.invariants.turned(number, &self.nodes) {
             self.notice(Notice::Changed { node: number, group });
         }
         self.effects = effects;
@@ -568,8 +574,7 @@ impl Cluster {
                 self.carry_out_one(number, Effect::DeviceReply { device, tag, result });
             }
             Effect::CommandReply {
-                id: comparisons::UNAWAITED,
-                ..
+                id: control::UNAWAITED, ..
             } => {}
             Effect::CommandReply { id, result } => {
                 let previous = self.nodes[number].command_replies.insert(id, result);
@@ -601,7 +606,7 @@ impl Cluster {
             Report::Damage {
                 damage: Damage::Found, ..
             } => assert!(
-                self.nodes[number].disk.was_harmed,
+                self.nodes[number].disk.was_harmed || !self.corrupted.is_empty(),
                 "[disk] node {number} finds damage on a disk that nothing was done to"
             ),
             Report::WantsTakeover(_, client) => self.nodes[number].takeovers.push(client),
@@ -622,10 +627,12 @@ impl Cluster {
                 self.space.ordered += report.blocks_ordered;
             }
             Report::Space(status) => {
-                let before = std::mem::replace(&mut self.nodes[number].pages_read, status.map_pages_read);
-                self.space.read += status.map_pages_read - before;
-                self.nodes[number].has_told_room = true;
-                self.compare_led_volumes(number);
+                let before = self.nodes[number].space.replace(status).unwrap_or_default();
+                self.space.read += status.map_pages_read - before.map_pages_read;
+                self.fullest_permille = self.fullest_permille.max(status.used_permille());
+                if status.free_blocks != before.free_blocks {
+                    self.compare_led_volumes(number);
+                }
             }
             Report::ReplicasDiffer { group, difference, .. } => self.on_difference(group, difference),
             _ => {}
@@ -648,7 +655,7 @@ impl Cluster {
         assert!(self.nodes[number].recovered.is_none(), "recovered twice");
         // Whoever places a volume would take the disk for a full one.
         assert!(
-            self.nodes[number].has_told_room,
+            self.nodes[number].space.is_some(),
             "a disk serves before its room is known"
         );
         self.rows.count(self.nodes[number].disk.rows_of(&summary));
@@ -787,7 +794,7 @@ impl Cluster {
     pub fn step(&mut self) -> bool {
         while let Some(node) = self.untold.pop_first() {
             if !self.joined.is_empty() && self.nodes[node].recovered.is_some() {
-                self.start_command(node, Command::SetJoinedReplicas(self.joined.clone()));
+                self.tell(node, Command::SetJoinedReplicas(self.joined.clone()));
             }
         }
         let Some(Planned { at, happening, .. }) = self.agenda.pop() else {

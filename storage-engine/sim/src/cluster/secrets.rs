@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
-use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
+use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_crypto::{DATA_KEY_BYTES, DataKey, VolumeCipher};
 use cairn_format::peer::PeerMessage;
 use cairn_history::content::{self, SECTOR};
@@ -49,10 +49,11 @@ impl Cluster {
         self.secrets.stamps.push(stamps);
     }
 
-    /// A clone is encrypted with the key of its source, if that is encrypted.
-    pub fn share_key(&mut self, source: GroupId, clone: GroupId) {
+    /// A clone is encrypted with the key of its source, if that is encrypted. Its clients write sectors of these stamps.
+    pub fn share_key(&mut self, source: GroupId, clone: GroupId, stamps: Range<u64>) {
         if let Some(cipher) = self.cipher_of(source) {
             self.secrets.ciphers.insert(clone, cipher);
+            self.secrets.stamps.push(stamps);
         }
     }
 
@@ -71,17 +72,29 @@ impl Cluster {
         plain.into()
     }
 
+    /// What blocks are stored as, given the stamp of each sector; 0 for zeros.
+    pub fn stored(&self, group: GroupId, blocks: Range<u64>, stamp_of: impl Fn(u64) -> u64) -> Bytes {
+        let sector = |place: u64| match stamp_of(place) {
+            0 => [0; SECTOR],
+            stamp => content::sector(stamp, place),
+        };
+        let sectors: Range<u64> = blocks.start * SECTORS_PER_BLOCK..blocks.end * SECTORS_PER_BLOCK;
+        let mut stored: Vec<u8> = Vec::from_iter(sectors.map(sector)).into_flattened();
+        if let Some(cipher) = self.secrets.ciphers.get(&group) {
+            cipher.encrypt(Lba(blocks.start), &stored.clone(), &mut stored);
+        }
+        stored.into()
+    }
+
     /// A sector is going to be written: when a disk holds what it is stored as, it holds the stamp. What the other sectors of
     /// its block hold makes no difference to it.
     pub fn expect_sector(&mut self, group: GroupId, place: u64, stamp: u64) {
-        let Some(cipher) = self.secrets.ciphers.get(&group) else {
+        if !self.secrets.ciphers.contains_key(&group) {
             return;
-        };
-        let mut plain = vec![0; BLOCK_SIZE as usize];
-        let mut stored = plain.clone();
+        }
+        let block: u64 = place / SECTORS_PER_BLOCK;
+        let stored: Bytes = self.stored(group, block..block + 1, |own| stamp * u64::from(own == place));
         let at = usize::try_from(place % SECTORS_PER_BLOCK).unwrap() * SECTOR;
-        plain[at..at + SECTOR].copy_from_slice(&content::sector(stamp, place));
-        cipher.encrypt(Lba(place / SECTORS_PER_BLOCK), &plain, &mut stored);
         for node in &mut self.nodes {
             node.disk.expect_sealed(&stored[at..at + SECTOR], stamp);
         }

@@ -3,22 +3,22 @@
 #![expect(clippy::print_stdout, reason = "the output of this command is its purpose")]
 
 mod args;
-mod control_plane;
-mod counted;
 #[cfg(feature = "mutations")]
 mod known;
 #[cfg(feature = "mutations")]
 mod mutants;
 mod report;
 
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Instant;
 
 use anyhow::{Context, Result};
-use cairn_sim::campaign::campaign;
+use cairn_sim::campaign::{Summary, in_parallel};
+use cairn_sim::check::Violation;
 use cairn_sim::mutant::Mutant;
-use cairn_sim::run::{Watch, run};
+use cairn_sim::run::{Outcome, Watch, run};
 use cairn_sim::scenario::Scenario;
-use cairn_sim::shrink::shrink;
 use clap::Parser;
 
 use args::Arguments;
@@ -26,6 +26,9 @@ use args::Arguments;
 /// The engine's. Unlike the system's, it keeps one seed's memory for the next.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The scenarios that once failed, and those that were written to catch a seeded fault.
+const KEPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios");
 
 fn main() -> ExitCode {
     match act(&Arguments::parse()) {
@@ -40,93 +43,96 @@ fn main() -> ExitCode {
 
 /// Does what was asked for; false if something was violated.
 fn act(arguments: &Arguments) -> Result<bool> {
-    if arguments.capped {
-        return counted::seeds(arguments, "--capped", |seed, is_printing| {
-            cairn_sim::capped::run(seed, is_printing, Mutant::default())
-        });
-    }
-    if arguments.lost {
-        return counted::seeds(arguments, "--lost", |seed, is_printing| {
-            cairn_sim::lost::run(seed, is_printing, Mutant::default())
-        });
-    }
-    if arguments.witness {
-        return counted::seeds(arguments, "--witness", |seed, is_printing| {
-            cairn_sim::witness::run(seed, is_printing, Mutant::default())
-        });
-    }
-    if arguments.idle {
-        return counted::seeds(arguments, "--idle", |seed, is_printing| {
-            cairn_sim::idle::run(seed, is_printing, Mutant::default())
-        });
-    }
-    if arguments.reverts {
-        return counted::seeds(arguments, "--reverts", |seed, is_printing| {
-            cairn_sim::reverts::run(seed, is_printing, Mutant::default())
-        });
-    }
-    if arguments.aged {
-        return counted::seeds(arguments, "--aged", cairn_sim::aged::run);
-    }
-    if arguments.control_plane {
-        return control_plane::act(arguments);
-    }
     #[cfg(feature = "mutations")]
     if let Some(seeds_max) = arguments.mutants {
         return mutants::hunt(arguments, seeds_max);
     }
     #[cfg(feature = "mutations")]
-    if let (Some(name), None, None) = (&arguments.mutant, arguments.seed, &arguments.scenario) {
-        anyhow::bail!(
-            "--mutant {name} asks for --mutants, to look for a seed that catches it, or for --seed or --scenario"
-        );
-    }
-    if let Some(path) = &arguments.scenario {
-        let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
-        let scenario = serde_json::from_str(&text).with_context(|| format!("{} is no scenario", path.display()))?;
-        return one(&scenario, arguments);
-    }
-    match arguments.seed {
-        Some(seed) => one(&Scenario::draw(seed), arguments),
-        None => many(arguments),
-    }
-}
-
-fn one(scenario: &Scenario, arguments: &Arguments) -> Result<bool> {
-    #[cfg(feature = "mutations")]
-    let mutant = mutants::named(arguments)?;
+    let mutant: Mutant = arguments
+        .mutant
+        .as_deref()
+        .map(mutants::named)
+        .transpose()?
+        .unwrap_or_default();
     #[cfg(not(feature = "mutations"))]
-    let mutant = Mutant::default();
+    let mutant: Mutant = Mutant::default();
     let watch = Watch {
         is_printing: arguments.trace,
         mutant,
     };
-    let outcome = run(scenario, watch);
-    println!("{}", serde_json::to_string_pretty(&outcome)?);
+    match (&arguments.scenario, arguments.seed) {
+        (Some(path), _) => one(&read(path)?, arguments, watch),
+        (None, Some(seed)) => one(&Scenario::draw(seed), arguments, watch),
+        (None, None) => many(arguments, watch),
+    }
+}
+
+fn read(path: &Path) -> Result<Scenario> {
+    let text: String = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
+    serde_json::from_str(&text).with_context(|| format!("{} is no scenario", path.display()))
+}
+
+fn one(scenario: &Scenario, arguments: &Arguments, watch: Watch) -> Result<bool> {
+    let outcome: Outcome = run(scenario, watch);
+    println!(
+        "{}\n{}",
+        cairn_sim::shrink::to_json(scenario),
+        serde_json::to_string(&outcome)?
+    );
     let Some(violation) = &outcome.violation else {
-        println!("seed {} holds", scenario.seed);
+        println!("it holds");
         return Ok(true);
     };
-    report::violation(scenario.seed, violation);
+    report::violation("it", violation);
     if !arguments.no_shrink && !arguments.trace {
-        report::smallest(&shrink(scenario, watch, violation))?;
+        report::smallest(scenario, watch, violation);
     }
     Ok(false)
 }
 
-fn many(arguments: &Arguments) -> Result<bool> {
-    let plan = arguments.plan();
-    let mut progress = report::Progress::begin(&plan);
-    let summary = campaign(&plan, |summary| progress.tell(summary));
-    progress.end();
-    report::summary(&summary);
-    arguments.write_json(&summary)?;
-    if let (Some(failure), false) = (summary.failures.first(), arguments.no_shrink) {
-        report::smallest(&shrink(
-            &Scenario::draw(failure.seed),
-            Watch::default(),
-            &failure.violation,
-        ))?;
+fn many(arguments: &Arguments, watch: Watch) -> Result<bool> {
+    let mut kept: Vec<(String, Scenario)> = Vec::new();
+    if arguments.kept {
+        for entry in std::fs::read_dir(KEPT).with_context(|| format!("reading {KEPT}"))? {
+            let path: PathBuf = entry?.path();
+            kept.push((format!("--scenario {}", path.display()), read(&path)?));
+        }
+    }
+    let count: u64 = arguments
+        .seeds
+        .unwrap_or(if arguments.minutes.is_some() { u64::MAX } else { 100 });
+    let seeds = arguments.start..arguments.start.saturating_add(count);
+    let drawn = seeds.map(|seed| (format!("--seed {seed}"), Scenario::draw(seed)));
+    let (began, mut told): (Instant, Instant) = (Instant::now(), Instant::now());
+    let (mut summary, mut first): (Summary, Option<(Scenario, Violation)>) = Default::default();
+    let work = |(replay, scenario): (String, Scenario)| (replay, run(&scenario, watch), scenario);
+    in_parallel(
+        kept.into_iter().chain(drawn),
+        arguments.jobs,
+        work,
+        |(replay, outcome, scenario), took| {
+            if let Some(violation) = &outcome.violation {
+                report::violation(&format!("`cargo xtask sim {replay} --trace`"), violation);
+                first.get_or_insert((scenario, violation.clone()));
+            }
+            summary.add(replay, outcome, took);
+            if told.elapsed().as_secs() >= 10 {
+                told = Instant::now();
+                report::progress(&summary, began.elapsed());
+            }
+            let has_time: bool = arguments
+                .minutes
+                .is_none_or(|minutes| began.elapsed().as_secs_f64() < minutes * 60.0);
+            has_time && summary.failures.len() < arguments.failures
+        },
+    );
+    report::summary(&summary, began.elapsed());
+    if let Some(path) = &arguments.json {
+        let text: String = serde_json::to_string_pretty(&summary)? + "\n";
+        std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))?;
+    }
+    if let Some((scenario, violation)) = first.filter(|_| !arguments.no_shrink) {
+        report::smallest(&scenario, watch, &violation);
     }
     Ok(summary.failures.is_empty())
 }

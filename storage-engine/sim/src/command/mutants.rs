@@ -1,133 +1,75 @@
-//! Mutation testing of the checks: each deliberate bug in the core must be caught within a given number of seeds.
+//! Mutation testing of the checks: each deliberate bug in the core or the control plane must be caught within a given number of seeds.
 //!
 //! A surviving mutant shows a gap in the checks or in the scenarios, and is fixed there.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::path::Path;
 
 use anyhow::{Context, Result};
-use cairn_core::mutation::Mutation;
-use cairn_sim::check::{Counts, Violation};
+use cairn_sim::campaign::in_parallel;
+use cairn_sim::check::Violation;
 use cairn_sim::mutant::Mutant;
 use cairn_sim::run::{Watch, run};
 use cairn_sim::scenario::Scenario;
 
 use crate::args::Arguments;
-use crate::known::{known_seed, written_scenarios};
+use crate::known::{self, Known};
 
-/// These are hunted in the simulation of reverts.
-const OF_REVERTS: [Mutation; 3] = [
-    Mutation::AttachesDuringRevert,
-    Mutation::PointSpendsId,
-    Mutation::RevertSkipsAfterFailover,
-];
+/// A written scenario is tried with so many sets of latencies and requests.
+const VARIANTS: u64 = 20;
 
-/// These need idle volumes.
-const OF_IDLE: [Mutation; 4] = [
-    Mutation::LeaseKeptInHibernation,
-    Mutation::BeatOfOtherSession,
-    Mutation::HibernatingLooksLive,
-    Mutation::WakesUnannounced,
-];
-
-/// These need capped hardware, or volumes with full leaves.
-const OF_CAPPED: [Mutation; 6] = [
-    Mutation::FullWindowDrops,
-    Mutation::PayloadNotRetained,
-    Mutation::GatewayIgnoresWindow,
-    Mutation::WritersNeverSlowed,
-    Mutation::SkipsTrimmedLeaf,
-    Mutation::ScrubIgnoresClients,
-];
-
-/// These need corruption that no replica can repair, or of the disk's structures.
-const OF_LOST: [Mutation; 9] = [
-    Mutation::ScrubSkipsUnused,
-    Mutation::LossStopsCopies,
-    Mutation::LossPinsSegment,
-    Mutation::LossNotStored,
-    Mutation::LossNeverRetried,
-    Mutation::PlaceholderNotListed,
-    Mutation::PlaceholderTakenForTorn,
-    Mutation::ScrubSkipsPages,
-    Mutation::ScrubSkipsAnchors,
-];
-
-/// These need a witness.
-const OF_WITNESS: [Mutation; 8] = [
-    Mutation::WitnessNeverGetsPayload,
-    Mutation::WitnessFreesAtCommit,
-    Mutation::MirroredOmitsLeader,
-    Mutation::MirroredOmitsNewReplica,
-    Mutation::WitnessServesReads,
-    Mutation::WitnessSurvivesSalvage,
-    Mutation::RenewsBesideWitness,
-    Mutation::WitnessForgetsTrims,
-];
-
-type Simulation = fn(u64, bool, Mutant) -> Result<Counts, Violation>;
-
-/// The mutations that a simulation of their own catches.
-const SPECIAL: [(&[Mutation], Simulation); 5] = [
-    (&OF_WITNESS, cairn_sim::witness::run),
-    (&OF_LOST, cairn_sim::lost::run),
-    (&OF_REVERTS, cairn_sim::reverts::run),
-    (&OF_IDLE, cairn_sim::idle::run),
-    (&OF_CAPPED, cairn_sim::capped::run),
-];
-
-/// How a seeded fault fared.
-struct Fate {
-    mutation: Mutation,
-    seeds: u64,
-    took: Duration,
-    caught: Option<(u64, Violation)>,
-}
-
-/// The seeded fault that was named.
-pub(crate) fn named(arguments: &Arguments) -> Result<Mutant> {
-    let Some(name) = &arguments.mutant else {
-        return Ok(Mutant::default());
-    };
-    let mutation = Mutation::named(name).with_context(|| {
-        let names: Vec<&str> = Mutation::ALL.iter().map(|mutation| mutation.name()).collect();
+pub(crate) fn named(name: &str) -> Result<Mutant> {
+    Mutant::all().find(|mutant| mutant.name() == name).with_context(|| {
+        let names: Vec<String> = Mutant::all().map(Mutant::name).collect();
         format!("there is no seeded fault {name}; there are: {}", names.join(", "))
-    })?;
-    Ok(Mutant::of(mutation))
+    })
 }
 
 /// Runs every seeded fault, or the one that was named, until it is caught; false if one survives.
 pub(crate) fn hunt(arguments: &Arguments, seeds_max: u64) -> Result<bool> {
-    let wanted: Vec<Mutation> = match named(arguments)?.mutation {
-        Some(mutation) => vec![mutation],
-        None => Mutation::ALL.to_vec(),
+    let only: Option<Mutant> = arguments.mutant.as_deref().map(named).transpose()?;
+    let mut hunts: Vec<(Mutant, Vec<Scenario>)> = Vec::new();
+    for mutant in Mutant::all().filter(|mutant| only.is_none_or(|only| only == *mutant)) {
+        let first: Vec<Scenario> = match known::of(&mutant.name()) {
+            Some(Known::Seed(seed)) if arguments.known => vec![Scenario::draw(seed)],
+            Some(Known::File(name)) => {
+                let written: Scenario = crate::read(&Path::new(crate::KEPT).join(name).with_extension("json"))?;
+                let variant = |seed: u64| Scenario {
+                    seed,
+                    ..written.clone()
+                };
+                (written.seed..written.seed + VARIANTS).map(variant).collect()
+            }
+            _ => Vec::new(),
+        };
+        hunts.push((mutant, first));
+    }
+    let (count, mut survivors): (usize, Vec<String>) = (hunts.len(), Vec::new());
+    let work = |(mutant, first): (Mutant, Vec<Scenario>)| {
+        let drawn = (arguments.start..arguments.start + seeds_max).map(Scenario::draw);
+        let suitable =
+            drawn.filter(|scenario| scenario.planner.is_some() || !matches!(mutant, Mutant::ControlPlane(_)));
+        let mut scenarios = first.into_iter().chain(suitable);
+        (
+            mutant.name(),
+            scenarios.find_map(|scenario| Some((scenario.seed, catch(&scenario, mutant)?))),
+        )
     };
-    let next = AtomicUsize::new(0);
-    let fates = Mutex::new(Vec::new());
-    std::thread::scope(|scope| {
-        for _ in 0..arguments.jobs.max(1) {
-            scope.spawn(|| {
-                while let Some(mutation) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let fate = fate_of(*mutation, arguments, seeds_max);
-                    tell(&fate);
-                    if let Ok(mut fates) = fates.lock() {
-                        fates.push(fate);
-                    }
-                }
-            });
+    in_parallel(hunts.into_iter(), arguments.jobs, work, |(name, caught), took| {
+        print!("{name:<30} {:>6.1} s  ", took.as_secs_f64());
+        if let Some((seed, Violation { check, message, .. })) = caught {
+            println!(
+                "{check:?} (seed {seed}): {:.90}",
+                message.lines().next().unwrap_or_default()
+            );
+        } else {
+            println!("SURVIVES");
+            survivors.push(name);
         }
+        true
     });
-    let fates = fates.into_inner().unwrap_or_default();
-    let survivors: Vec<&str> = fates
-        .iter()
-        .filter(|fate| fate.caught.is_none())
-        .map(|fate| fate.mutation.name())
-        .collect();
     println!(
-        "{} of {} seeded faults were caught within {seeds_max} seeds each",
-        fates.len() - survivors.len(),
-        fates.len()
+        "{} of {count} seeded faults were caught within {seeds_max} seeds each",
+        count - survivors.len()
     );
     if !survivors.is_empty() {
         println!("not caught: {}", survivors.join(", "));
@@ -135,54 +77,15 @@ pub(crate) fn hunt(arguments: &Arguments, seeds_max: u64) -> Result<bool> {
     Ok(survivors.is_empty())
 }
 
-fn fate_of(mutation: Mutation, arguments: &Arguments, seeds_max: u64) -> Fate {
-    let began = Instant::now();
-    let watch = Watch {
-        mutant: Mutant::of(mutation),
-        ..Watch::default()
-    };
-    let mut fate = Fate {
-        mutation,
-        seeds: 0,
-        took: Duration::ZERO,
-        caught: None,
-    };
-    let known = arguments.known.then(|| known_seed(mutation));
-    let drawn = known.into_iter().chain(arguments.start..).map(Scenario::draw);
-    let mut scenarios = written_scenarios(mutation).chain(drawn);
-    while fate.caught.is_none() && fate.seeds < seeds_max {
-        fate.caught = if let Some((_, run)) = SPECIAL.iter().find(|(own, _)| own.contains(&mutation)) {
-            let seed: u64 = known.unwrap_or(arguments.start) + fate.seeds;
-            run(seed, false, watch.mutant).err().map(|violation| (seed, violation))
-        } else {
-            let Some(scenario) = scenarios.next() else { break };
-            run(&scenario, watch)
-                .violation
-                .map(|violation| (scenario.seed, violation))
-        };
-        fate.seeds += 1;
-    }
-    fate.took = began.elapsed();
-    fate
-}
-
-fn tell(fate: &Fate) {
-    let name = fate.mutation.name();
-    match &fate.caught {
-        Some((seed, violation)) => {
-            let words = violation.message.lines().next().unwrap_or_default();
-            let words: String = words.chars().take(90).collect();
-            println!(
-                "{name:<28} {:>4} seeds {:>6.1} s  {:?} (seed {seed}): {words}",
-                fate.seeds,
-                fate.took.as_secs_f64(),
-                violation.check
-            );
-        }
-        None => println!(
-            "{name:<28} {:>4} seeds {:>6.1} s  SURVIVES",
-            fate.seeds,
-            fate.took.as_secs_f64()
-        ),
-    }
+/// How a scenario fails with a seeded fault, if it holds without it.
+fn catch(scenario: &Scenario, mutant: Mutant) -> Option<Violation> {
+    let violation: Violation = run(
+        scenario,
+        Watch {
+            mutant,
+            is_printing: false,
+        },
+    )
+    .violation?;
+    run(scenario, Watch::default()).violation.is_none().then_some(violation)
 }

@@ -332,6 +332,27 @@ impl SimDisk {
         Some((first + within) * PAGE as u64)
     }
 
+    /// The offsets of the written blocks with some content, except those of the last `spare` writes and of those in flight.
+    pub fn find_old(&self, spare: usize, is_wanted: impl Fn(&Bytes) -> bool) -> Vec<u64> {
+        let is_recent = |page: u64| {
+            let mut writes = self.written.iter().rev().take(spare);
+            writes.any(|(first, pages)| (*first..first + pages).contains(&page)) || self.is_writing(page * PAGE as u64)
+        };
+        let found = self
+            .pages
+            .iter()
+            .filter(|(page, bytes)| is_wanted(bytes) && !is_recent(*page));
+        found.map(|(page, _)| page * PAGE as u64).collect()
+    }
+
+    /// Corrupts a block of payload that a later frame vouches for. A changed byte excuses nothing else, so it does not count as harm.
+    pub fn corrupt_payload(&mut self, offset: u64, is_unreadable: bool) {
+        let was_harmed: bool = self.was_harmed;
+        self.flip(offset + 40);
+        self.spoiled.extend(is_unreadable.then_some(offset / PAGE as u64));
+        self.was_harmed = was_harmed || is_unreadable;
+    }
+
     fn store(&mut self, page: u64, bytes: Bytes) {
         for sector in bytes.chunks(SECTOR) {
             // Of the ciphertexts one in 65,536 looks like a sector that is none.
@@ -540,11 +561,6 @@ impl SimDisk {
             self.store(*page, Bytes::from(vec![0; PAGE]));
         }
         !spoiled.is_empty()
-    }
-
-    /// Overwrites one block with zeros, as `cairn disk clear` does.
-    pub fn clear(&mut self, offset: u64) {
-        self.store(offset / PAGE as u64, Bytes::from(vec![0; PAGE]));
     }
 
     /// Makes the block at `offset` unreadable until it is written.

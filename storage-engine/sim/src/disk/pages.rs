@@ -19,6 +19,13 @@ impl Pages {
         self.0.get(chunk)?.as_ref()?[within].as_ref()
     }
 
+    /// The pages that were written, in order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Bytes)> {
+        let chunks = (0..).step_by(CHUNK_PAGES).zip(&self.0);
+        let pages = chunks.flat_map(|(first, chunk)| (first..).zip(chunk.iter().flatten()));
+        pages.filter_map(|(page, bytes)| Some((page, bytes.as_ref()?)))
+    }
+
     pub(super) fn set(&mut self, page: u64, bytes: Bytes) {
         let (chunk, within): (usize, usize) = place_of(page);
         if self.0.len() <= chunk {

@@ -6,7 +6,9 @@ use std::ops::Range;
 use bytes::Bytes;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, Term};
 use cairn_core::ReplicaView;
+use cairn_core::membership::Membership;
 use cairn_format::entry::EntryHeader;
+use cairn_format::member::Member;
 use cairn_history::rng::mix;
 
 use crate::node::Node;
@@ -51,6 +53,10 @@ pub(super) struct History {
     states: BTreeMap<LogIndex, State>,
     /// Where the latest new entry writes.
     last_written: u64,
+    /// The newest members that a replica has applied.
+    members: Option<Membership>,
+    /// The index up to which each witness has dropped payload.
+    mirrored: BTreeMap<ReplicaId, LogIndex>,
     /// The highest commit index that was found on enough media.
     pub(super) committed: LogIndex,
 }
@@ -91,6 +97,26 @@ impl History {
     /// Whether the entry at an index in the log of a term's leader is known to be of that term.
     pub(super) fn is_of_term(&self, index: LogIndex, term: Term) -> bool {
         self.openings.get(&term).is_some_and(|opening| *opening <= index)
+    }
+
+    /// Notes what a replica has applied. Returns the two data voters beside a voting witness, each with the entry that it must have.
+    pub(super) fn note_mirrored(
+        &mut self,
+        view: ReplicaView<'_>,
+        mirrored: Option<LogIndex>,
+    ) -> Vec<(Member, LogIndex)> {
+        self.mirrored.extend(mirrored.map(|index| (view.replica(), index)));
+        self.members
+            .take_if(|known| known.revision < view.membership().revision);
+        let members: &Membership = self.members.get_or_insert_with(|| view.membership().clone());
+        let indices = members
+            .voters
+            .iter()
+            .filter_map(|voter| self.mirrored.get(&voter.replica));
+        let indices = indices.filter(|_| members.data_voters().count() == 2);
+        indices
+            .flat_map(|index| members.data_voters().map(|voter| (*voter, *index)))
+            .collect()
     }
 
     pub(super) fn check_state(&mut self, view: ReplicaView<'_>, sees_blocks: bool) {

@@ -8,6 +8,7 @@
 //! | An index and a term name one entry. | [`history`] |
 //! | Replicas that have applied the same index have the same state. | [`history`] |
 //! | No message claims a term, a vote, an entry or a commit that the media lack. | [`claims`] |
+//! | What a witness no longer stores is on the media of both data voters. | [`history`] |
 //! | A replica restarts with all that its media had. | [`media`] |
 //!
 //! What is on a replica's media is not asked of its core. It is derived from the frames that the disk has completed.
@@ -28,7 +29,7 @@ use cairn_core::event::IoId;
 use cairn_core::{Core, ReplicaView};
 use cairn_format::entry::EntryHeader;
 use cairn_format::frame::FrameRecord;
-use cairn_format::member::MemberChange;
+use cairn_format::member::{Member, MemberChange};
 
 use self::history::{History, Process};
 use self::media::Media;
@@ -157,8 +158,21 @@ impl Invariants {
         }
     }
 
+    /// A data voter must have an entry, because its witness has dropped the payload up to it.
+    fn check_mirror(&self, nodes: &[Node], group: GroupId, voter: Member, index: LogIndex) {
+        let number: Option<usize> = nodes
+            .iter()
+            .position(|node| node.config.disk == voter.disk && !node.disk.was_harmed);
+        let stored = number.and_then(|number| self.media[number].stored(group, voter.replica));
+        assert!(
+            stored.is_none_or(|stored| stored.last.max(stored.floor) >= index),
+            "[durable] the witness of group {group} has no payload up to {index}, and a data voter has only {stored:?}"
+        );
+    }
+
     /// A node's turn has ended. Returns the groups whose members have changed there.
-    pub(crate) fn turned(&mut self, number: usize, node: &Node) -> Vec<GroupId> {
+    pub(crate) fn turned(&mut self, number: usize, nodes: &[Node]) -> Vec<GroupId> {
+        let node: &Node = &nodes[number];
         let Some(core): Option<&Core> = node.core.as_ref() else {
             return Vec::new();
         };
@@ -172,6 +186,10 @@ impl Invariants {
                 .filter(|_| !view.is_in_transfer())
             {
                 history.check_state(view, sees_blocks);
+                let mirrored: Option<LogIndex> = core.map(view.group()).and_then(|map| Some(map.mirrored()?.index));
+                for (voter, index) in history.note_mirrored(view, mirrored) {
+                    self.check_mirror(nodes, view.group(), voter, index);
+                }
             }
         }
         changed

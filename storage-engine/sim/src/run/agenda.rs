@@ -1,7 +1,6 @@
 //! A run's event queue: faults, their ends, and the next actions of clients and the control plane.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 
 use cairn_core::event::DeviceId;
 
@@ -84,8 +83,15 @@ pub(super) enum Act {
     Snapshots(usize),
     /// Snapshots of several volumes are made at one instant.
     Together,
-    /// A volume's clones are made and used.
+    /// A volume's clone is made and flattened.
     Clones(usize),
+    /// A worker restores a volume from its backup.
+    Restore(usize),
+    /// The engines ask their cores for their state, and then act on it.
+    Inspect,
+    Tick,
+    /// What follows the start of the revert at this place of the scenario.
+    Sequel(usize),
     /// The control plane looks whether a volume has grown.
     Grow(usize),
     /// The meta group's log is cut, or a member replaced, one step further.
@@ -111,6 +117,9 @@ impl Act {
                 | Self::Snapshots(_)
                 | Self::Together
                 | Self::Clones(_)
+                | Self::Restore(_)
+                | Self::Inspect
+                | Self::Tick
                 | Self::Grow(_)
                 | Self::Calm(_)
                 | Self::Propose
@@ -120,26 +129,23 @@ impl Act {
 
 #[derive(Default)]
 pub(super) struct Agenda {
-    times: BinaryHeap<Reverse<(u64, u64)>>,
-    acts: BTreeMap<u64, Act>,
+    /// By their times, and then in the order of their planning.
+    acts: BTreeMap<(u64, u64), Act>,
     last: u64,
 }
 
 impl Agenda {
     pub(super) fn plan(&mut self, at: u64, act: Act) {
         self.last += 1;
-        self.times.push(Reverse((at, self.last)));
-        self.acts.insert(self.last, act);
+        self.acts.insert((at, self.last), act);
     }
 
     pub(super) fn next_at(&self) -> Option<u64> {
-        self.times.peek().map(|Reverse((at, _))| *at)
+        self.acts.first_key_value().map(|((at, _), _)| *at)
     }
 
-    /// The next act; `None` if it was taken off, too.
     pub(super) fn pop(&mut self) -> Option<Act> {
-        let Reverse((_, number)) = self.times.pop()?;
-        self.acts.remove(&number)
+        self.acts.pop_first().map(|(_, act)| act)
     }
 
     /// Takes off every fault and every end of one.

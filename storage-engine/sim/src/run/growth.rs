@@ -4,27 +4,24 @@
 //! until some replica has applied the size. Clients use the new range from the start. Their reads and writes there are checked like all
 //! others, and rejecting them as out of range is a violation.
 
-use std::time::Duration;
-
 use cairn_api::limits::VolumeLimits;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::Command;
 
-use crate::cluster::MILLISECOND;
 use crate::scenario::Kind;
 
+use super::ScenarioRun;
 use super::agenda::Act;
-use super::{ScenarioRun, group_of};
-
-/// How long after everything has healed every volume must have its size.
-const GROWN_WITHIN: Duration = Duration::from_secs(20);
 
 impl ScenarioRun<'_> {
     /// A volume is to have so many blocks more.
     pub(super) fn grow(&mut self, volume: usize, blocks: u64) -> Option<()> {
-        let users = &mut self.users[volume];
-        let size_blocks = users.load.window_blocks + blocks;
-        users.load.window_blocks = size_blocks;
+        let own = &mut self.volumes[volume];
+        let size_blocks = own.load.window_blocks + blocks;
+        if own.load.window_blocks < own.created.size_blocks {
+            return None;
+        }
+        own.load.window_blocks = size_blocks;
         self.cluster.trace.say(
             self.cluster.now,
             format_args!("=== volume {volume} is to have {size_blocks} blocks"),
@@ -37,16 +34,16 @@ impl ScenarioRun<'_> {
         };
         let update = Command::UpdateVolume {
             writer: cairn_core::event::Writer::default(),
-            group: group_of(volume),
+            group: self.group_of(volume),
             size_bytes: size_blocks * BLOCK_BYTES,
             limits,
         };
-        for node in 0..self.scenario.nodes {
+        for node in 0..self.nodes() {
             if self.cluster.nodes[node].is_running() {
-                self.cluster.start_command(node, update.clone());
+                self.cluster.tell(node, update.clone());
             }
         }
-        let is_driven = std::mem::replace(&mut self.users[volume].is_growing, true);
+        let is_driven = std::mem::replace(&mut self.volumes[volume].is_growing, true);
         if !is_driven {
             self.drive_growth(volume);
         }
@@ -55,40 +52,30 @@ impl ScenarioRun<'_> {
 
     /// Asks whoever leads, until the size is applied somewhere.
     pub(super) fn drive_growth(&mut self, volume: usize) {
-        let group = group_of(volume);
-        let size_blocks = self.users[volume].load.window_blocks;
-        let nodes = 0..self.scenario.nodes;
+        let group = self.group_of(volume);
+        let size_blocks = self.volumes[volume].load.window_blocks;
+        let nodes = 0..self.nodes();
         if self.applied_blocks(volume) >= size_blocks {
-            self.users[volume].is_growing = false;
+            self.volumes[volume].is_growing = false;
             return self.count(Kind::Grow);
         }
         // A control plane that is behind may ask for less, in the middle of it.
-        let behind = size_blocks - self.rng.below(size_blocks - self.users[volume].created.size_blocks);
+        let behind = size_blocks - self.rng.below(size_blocks - self.volumes[volume].created.size_blocks);
         for node in nodes {
             if self.cluster.nodes[node].leads(group) {
                 for size_blocks in [size_blocks, behind] {
-                    self.cluster.start_command(node, Command::Resize { group, size_blocks });
+                    self.cluster.tell(node, Command::Resize { group, size_blocks });
                 }
             }
         }
-        let at = self.cluster.now + self.rng.between(5 * MILLISECOND, 200 * MILLISECOND);
-        self.agenda.plan(at, Act::Grow(volume));
+        self.within_ms(200, Act::Grow(volume));
     }
 
     /// The size that a volume has for sure: what is applied somewhere is committed.
     pub(super) fn applied_blocks(&self, volume: usize) -> u64 {
-        let group = group_of(volume);
+        let group = self.group_of(volume);
         let cores = self.cluster.nodes.iter().filter_map(|node| node.core.as_ref());
         let sizes = cores.filter_map(|core| Some(core.map(group)?.size_blocks()));
-        sizes.fold(self.users[volume].created.size_blocks, u64::max)
-    }
-
-    /// Everything has healed: every volume gets the size that was asked for.
-    pub(super) fn finish_growth(&mut self) {
-        let done = self.run_until(GROWN_WITHIN, |run| run.users.iter().all(|users| !users.is_growing));
-        assert!(
-            done,
-            "[liveness] a volume has not grown within {GROWN_WITHIN:?} of the healing of everything"
-        );
+        sizes.fold(self.volumes[volume].created.size_blocks, u64::max)
     }
 }

@@ -1,11 +1,9 @@
 //! The control plane's part in membership changes: replaces a volume's replicas one at a time, through any leader and under faults.
 //!
-//! The members that clients know ([`ScenarioRun::members`]) change once the new replica is a voter. Until then, [`ScenarioRun::needed`]
-//! gives the nodes that form a quorum in every intermediate configuration. They are chosen among the remaining members, and also the
-//! departing one if the group temporarily has an extra voter. A volume with one replica needs both the old and the new node.
+//! The members that clients know ([`ScenarioRun::members`]) change once the new replica is a voter. Under the
+//! [planner](super::planner), it replaces replicas instead.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use cairn_api::ids::ReplicaId;
 use cairn_core::event::{Command, CommandError, CommandReply, GroupStatus, Member, MemberChange};
@@ -14,16 +12,12 @@ use cairn_core::membership::Membership;
 use crate::cluster::{MILLISECOND, SECOND, disk_id, node_id};
 use crate::scenario::Kind;
 
+use super::ScenarioRun;
 use super::agenda::Act;
 use super::asking::{ANSWERS_WITHIN, GivenCommand};
-use super::{ScenarioRun, group_of};
 
-/// How long after everything has healed the replacements under way, and those of all lost disks, must be done.
-const REPLACED_WITHIN: Duration = Duration::from_secs(60);
 /// Entries that a learner may be behind when its predecessor goes.
 const BEHIND_MAX: u64 = 32;
-/// The smallest disks on which a second copy of every log fits.
-pub(crate) const ROOMY_DISK_MIB: u64 = 256;
 
 /// What comes next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,6 +36,7 @@ enum Step {
 }
 
 /// A replica on its way out and its successor.
+#[derive(Debug)]
 pub(super) struct Replacement {
     old: Member,
     new: Member,
@@ -63,43 +58,25 @@ pub(super) struct Replacement {
 impl ScenarioRun<'_> {
     /// The nodes that hold a volume's replicas.
     pub(super) fn members(&self, volume: usize) -> Vec<usize> {
-        let members = self.users[volume].load.spec.members.iter();
+        let members = self.volumes[volume].load.spec.members.iter();
         members.map(|member| self.cluster.number_of(member.disk)).collect()
-    }
-
-    /// Of which nodes how many are a majority of a volume, whatever step a change of its members is at.
-    pub(super) fn needed(&self, volume: usize) -> (Vec<usize>, usize) {
-        let mut of = self.members(volume);
-        let majority = of.len() / 2 + 1;
-        match &self.replacements[volume] {
-            // A data replica without space may be demoted at any time.
-            _ if self.scenario.volumes[volume].witness && self.scenario.disk_mib < ROOMY_DISK_MIB => (of, majority + 1),
-            Some(change) if change.step != Step::Retire && of.len() == 1 => (vec![change.old_node, change.new_node], 2),
-            // There may be one voter more.
-            Some(change) if change.step != Step::Retire && change.promotes_first => (of, majority + 1),
-            Some(change) if change.step != Step::Retire => {
-                of.retain(|node| *node != change.old_node);
-                (of, majority)
-            }
-            _ => (of, majority),
-        }
     }
 
     /// Copies on disks that have lied are not expected to be there.
     pub(super) fn count_liars(&mut self) {
-        for volume in 0..self.users.len() {
+        for volume in 0..self.volumes.len() {
             let liars = self
                 .members(volume)
                 .into_iter()
                 .filter(|node| self.liars.contains(node));
-            self.users[volume].load.liars = liars.count();
+            self.volumes[volume].load.liars = liars.count();
         }
     }
 
     /// A disk is gone for good: what was on it is replaced sooner or later.
     pub(super) fn lose(&mut self, node: usize) {
         self.lost.insert(node);
-        for volume in 0..self.users.len() {
+        for volume in 0..self.volumes.len() {
             if self.members(volume).contains(&node) {
                 let at = self.cluster.now + self.rng.between(100 * MILLISECOND, 8 * SECOND);
                 self.agenda.plan(at, Act::Replace { volume, node });
@@ -114,11 +91,10 @@ impl ScenarioRun<'_> {
         let damaged = members.iter().copied().find(|member| self.atlas.is_damaged(*member));
         let old_node = damaged.or_else(|| members.contains(&node).then_some(node))?;
         // A clone reads through the replicas of its source until it is whole, so that these stay where they are.
-        let is_base = self.clones[volume].as_ref().is_some_and(|clones| !clones.is_idle());
-        if self.replacements[volume].is_some() || is_base || self.scenario.disk_mib < ROOMY_DISK_MIB {
+        if self.volumes[volume].replacement.is_some() || self.is_pinned(volume) || self.scenario.planner.is_some() {
             return None;
         }
-        let nodes = self.scenario.nodes;
+        let nodes = self.nodes();
         let new_node = (0..nodes)
             .map(|step| (to + step) % nodes)
             .find(|node| !members.contains(node) && !self.lost.contains(node) && !self.atlas.is_damaged(*node))?;
@@ -126,9 +102,9 @@ impl ScenarioRun<'_> {
             return None;
         }
         let promotes_first = members.len() == 1 || (!self.lost.contains(&old_node) && self.rng.chance(50));
-        let users = &mut self.users[volume];
-        users.replica_last += 1;
-        let old = *users
+        let own = &mut self.volumes[volume];
+        own.replica_last += 1;
+        let old = *own
             .load
             .spec
             .members
@@ -136,7 +112,7 @@ impl ScenarioRun<'_> {
             .find(|member| member.disk == disk_id(old_node))?;
         let new = Member {
             kind: old.kind,
-            ..Member::data(ReplicaId(users.replica_last), node_id(new_node), disk_id(new_node))
+            ..Member::data(ReplicaId(own.replica_last), node_id(new_node), disk_id(new_node))
         };
         self.cluster.trace.say(
             self.cluster.now,
@@ -145,7 +121,7 @@ impl ScenarioRun<'_> {
                 new.replica, old.replica
             ),
         );
-        self.replacements[volume] = Some(Replacement {
+        self.volumes[volume].replacement = Some(Replacement {
             old,
             new,
             old_node,
@@ -163,7 +139,7 @@ impl ScenarioRun<'_> {
 
     /// Takes the replacement of a replica a step further, if that is possible now.
     pub(super) fn administer(&mut self, volume: usize) {
-        let Some(mut change) = self.replacements[volume].take() else {
+        let Some(mut change) = self.volumes[volume].replacement.take() else {
             return;
         };
         let is_waiting = self.handle_answer(volume, &mut change);
@@ -176,18 +152,17 @@ impl ScenarioRun<'_> {
         if !is_waiting && let Some((node, command)) = self.next_command(volume, &change) {
             change.asked = Some(self.ask_node(node, command));
         }
-        self.replacements[volume] = Some(change);
-        let at = self.cluster.now + self.rng.between(5 * MILLISECOND, 150 * MILLISECOND);
-        self.agenda.plan(at, Act::Administer(volume));
+        self.volumes[volume].replacement = Some(change);
+        self.within_ms(150, Act::Administer(volume));
     }
 
     /// Gateways that asked none of those who stay meanwhile know only replicas that are gone: the control plane tells them.
     fn tell_members(&mut self, volume: usize, present: Option<Membership>) {
         let Some(present) = present else { return };
-        for node in 0..self.scenario.nodes {
+        for node in 0..self.nodes() {
             if self.cluster.nodes[node].recovered.is_some() {
                 let command = Command::UpdateMembers {
-                    group: group_of(volume),
+                    group: self.group_of(volume),
                     revision: present.revision,
                     voters: present.voters.clone(),
                 };
@@ -199,7 +174,7 @@ impl ScenarioRun<'_> {
     fn is_dropped(&self, volume: usize, change: &Replacement) -> bool {
         let node = &self.cluster.nodes[change.old_node];
         let core = node.core.as_ref().filter(|_| node.recovered.is_some());
-        core.is_some_and(|core| core.map(group_of(volume)).is_none())
+        core.is_some_and(|core| core.map(self.group_of(volume)).is_none())
     }
 
     /// Takes the answer that has come; true while one is waited for.
@@ -225,12 +200,12 @@ impl ScenarioRun<'_> {
     }
 
     fn on_answer(&mut self, volume: usize, change: &mut Replacement, node: usize, reply: CommandReply) {
-        let promotes_first = change.promotes_first;
+        let (promotes_first, group) = (change.promotes_first, self.group_of(volume));
         let status = |reply: CommandReply| -> Option<GroupStatus> {
             let CommandReply::Groups(groups) = reply else {
                 return None;
             };
-            groups.into_iter().find(|status| status.spec.group == group_of(volume))
+            groups.into_iter().find(|status| status.spec.group == group)
         };
         change.step = match change.step {
             Step::DropStale => Step::Create,
@@ -271,7 +246,7 @@ impl ScenarioRun<'_> {
 
     /// The new replica is a voter and the old one is none.
     fn replaced(&mut self, volume: usize, change: &Replacement) {
-        let members = &mut self.users[volume].load.spec.members;
+        let members = &mut self.volumes[volume].load.spec.members;
         members.retain(|member| *member != change.old);
         members.push(change.new);
         self.atlas.end_replacement(volume);
@@ -287,10 +262,10 @@ impl ScenarioRun<'_> {
 
     /// What is to be asked next, of whom; `None` if nobody can be asked now.
     fn next_command(&mut self, volume: usize, change: &Replacement) -> Option<(usize, Command)> {
-        let group = group_of(volume);
+        let group = self.group_of(volume);
         let recovered = |run: &Self, node: usize| run.cluster.nodes[node].recovered.is_some();
         let creation = || Command::CreateGroup {
-            spec: self.users[volume].created.clone(),
+            spec: self.volumes[volume].created.clone(),
             replica: change.new.replica,
         };
         let has_replica = |core: &cairn_core::Core| core.map(group).is_some();
@@ -303,12 +278,7 @@ impl ScenarioRun<'_> {
             // What was asked for may have been lost with the power.
             return recovered(self, change.new_node).then(|| (change.new_node, creation()));
         }
-        let to_leader = |run: &mut Self, command| {
-            let claimants = (0..run.scenario.nodes).filter(|node| run.cluster.nodes[*node].leads(group));
-            let claimants: Vec<usize> = claimants.collect();
-            let at = run.rng.pick(claimants.len().max(1));
-            Some((*claimants.get(at)?, command))
-        };
+        let to_leader = |run: &mut Self, command| Some((run.some_leader(group)?, command));
         let change_by = |change| Command::ChangeMembers { group, change };
         match change.step {
             Step::DropStale => recovered(self, change.new_node).then_some((change.new_node, Command::DropGroup(group))),
@@ -336,31 +306,5 @@ impl ScenarioRun<'_> {
                 Some((*unaware.get(at)?, Command::Inspect))
             }
         }
-    }
-
-    /// Everything has healed: every replacement comes to an end, and every lost disk gets a successor where there is one.
-    pub(super) fn finish_replacements(&mut self) {
-        for volume in 0..self.users.len() {
-            let lost = self.members(volume).into_iter().find(|node| self.lost.contains(node));
-            if let Some(node) = lost {
-                self.replace(volume, node, node);
-            }
-        }
-        let done = self.run_until(REPLACED_WITHIN, |run| run.replacements.iter().all(Option::is_none));
-        let under_way: Vec<String> = self
-            .replacements
-            .iter()
-            .flatten()
-            .map(|change| {
-                format!(
-                    "{} by {} at {:?}, last refusal: {}",
-                    change.old.replica, change.new.replica, change.step, change.refusal
-                )
-            })
-            .collect();
-        assert!(
-            done,
-            "[liveness] replicas are not replaced within {REPLACED_WITHIN:?} of the healing of everything: {under_way:?}"
-        );
     }
 }

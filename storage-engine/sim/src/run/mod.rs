@@ -1,14 +1,14 @@
 //! Runs a scenario: a cluster, its clients, the fault injection and the checks.
 //!
 //! # Phases
-//! 1. The volumes are created and elect leaders.
+//! 1. The volumes are created, filled and aged.
 //! 2. Clients read and write while faults come and go. Every reply is checked against the history.
-//! 3. A quorum heals while all other faults persist. The volumes must serve again within [`finish::SERVES_WITHIN`]. If one cannot
-//!    because a disk that its quorum needs is full, the run ends here without a violation.
-//! 4. Everything heals. All requests must complete, and the replicas must become identical and match the history.
-//! 5. All nodes lose power, except those with a lost write that is not yet detectable. Recovery must produce the same state.
-//! 6. Unless a volume has a witness, four short tests run on clusters of their own: `pages`, `salvage`, `sizes`, and one of efficiency on
-//!    capped hardware.
+//! 3. Some nodes heal, and the others are stranded. Every volume that has a quorum and space must serve requests of every size, and
+//!    its work must end, while the clients of the blocked volumes keep writing ([`liveness`]).
+//! 4. Everything heals, and the same must hold. If work then waits for space, the disks are enlarged, and it must end.
+//! 5. Exactly the blocks without an intact copy fail, until they are repaired ([`losses`]).
+//! 6. The replicas must be identical and match the history, also after all nodes have lost power ([`finish`]).
+//! 7. Under the [`planner`], the meta group may lose its quorum and be salvaged.
 
 mod agenda;
 mod asking;
@@ -16,73 +16,67 @@ mod bounds;
 mod clones;
 mod finish;
 mod growth;
+mod healing;
 mod inject;
+mod liveness;
+mod losses;
 mod members;
 mod meta;
-mod pages;
-mod salvage;
-mod sizes;
+mod obstacles;
+mod planner;
+mod restore;
+mod reverts;
 mod snapshots;
 mod together;
 mod users;
-
-pub(crate) use self::members::ROOMY_DISK_MIB;
+mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::time::Duration;
 
 use cairn_api::ids::GroupId;
 use cairn_core::config::{OrderingSettings, ScrubSettings, SpaceSettings};
-use cairn_core::event::{DeviceId, MemberKind};
+use cairn_core::event::DeviceId;
 use cairn_history::rng::Rng;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::atlas::Atlas;
 use crate::check::{Violation, catching};
-use crate::cluster::{Cluster, MICROSECOND, MILLISECOND, Notice, Setup, SpaceCounts};
+use crate::cluster::{Cluster, MICROSECOND, MILLISECOND, Notice, SECOND, Setup, SpaceCounts};
+use crate::coverage::Feature;
 use crate::mutant::Mutant;
 use crate::rows::RowCounts;
 use crate::scenario::{Kind, Scenario};
 
 use self::agenda::{Act, Agenda};
-use self::clones::Clones;
 use self::inject::Ambushes;
-use self::members::Replacement;
 use self::meta::Meta;
-use self::snapshots::Snapshots;
+use self::planner::Plane;
 use self::together::Together;
-use self::users::Users;
+use self::volume::Volume;
 
+/// Longer than any run.
+const FOR_GOOD: u64 = 36_000 * SECOND;
 /// From one pass of scrubbing to the next: some in each run.
 const SCRUBBED_EVERY: Duration = Duration::from_secs(10);
 /// Between two checks of the bounds.
 const BOUNDS_EVERY: u64 = 250 * MILLISECOND;
 
 /// What came of a run.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Outcome {
-    pub seed: u64,
-    pub simulated_ns: u64,
+    pub simulated_s: u64,
+    /// The features that took effect, for each volume.
+    pub features: Vec<BTreeSet<Feature>>,
     /// Faults that took effect, by kind.
     pub injected: BTreeMap<Kind, u64>,
     /// Recoveries that met a row of the recovery table, by row.
     pub rows: RowCounts,
     /// What checkpoints and collection did.
     pub space: SpaceCounts,
-    /// Writes that were acknowledged.
-    pub acknowledged: u64,
-    /// Sectors that were read and checked.
-    pub checked: u64,
-    /// Requests that ended with an error that the faults explain.
-    pub refused: u64,
-    /// Snapshots that were made with those of other volumes at one instant.
-    pub together: u64,
-    /// The run ended before its final checks, because no quorum had space for a volume.
-    pub is_excused: bool,
-    /// Clones that were made.
-    pub clones: u64,
-    /// How long after a majority healed every volume had served.
-    pub served_after_ns: u64,
+    /// How often other things happened.
+    pub counts: BTreeMap<String, u64>,
     /// A digest of everything the cores did, and how many effects it is of.
     pub trace: (u64, u64),
     pub violation: Option<Violation>,
@@ -93,35 +87,38 @@ pub struct Outcome {
 pub struct Watch {
     /// Print what happens.
     pub is_printing: bool,
-    /// What is wrong with the cores, to test the checks.
+    /// What is wrong with the product, to test the checks.
     pub mutant: Mutant,
 }
 
 /// Carries out a scenario.
 pub fn run(scenario: &Scenario, watch: Watch) -> Outcome {
-    let mut run = None;
-    let result = catching(|| {
-        let run = run.insert(ScenarioRun::new(scenario, watch));
-        run.go();
+    let mut run: Option<ScenarioRun<'_>> = None;
+    watch.mutant.enter();
+    let result: Result<(), Violation> = catching(|| {
+        if !scenario.volumes.is_empty() {
+            run.insert(ScenarioRun::new(scenario, watch)).go();
+        }
+        scenario.trial.inspect(|trial| trial.run(scenario.seed, watch));
     });
-    let mut outcome = run.map_or_else(Outcome::default, |run| run.outcome());
-    outcome.seed = scenario.seed;
-    outcome.violation = result.err();
-    outcome
+    Outcome {
+        violation: result.err(),
+        ..run.map(ScenarioRun::outcome).unwrap_or_default()
+    }
 }
 
 pub(crate) struct ScenarioRun<'a> {
     scenario: &'a Scenario,
     cluster: Cluster,
     rng: Rng,
-    users: Vec<Users>,
-    /// Of each volume, the replica that is being replaced.
-    replacements: Vec<Option<Replacement>>,
-    snapshots: Vec<Snapshots>,
+    /// Those of the scenario, and then clones and others in the order of their creation.
+    volumes: Vec<Volume>,
+    /// The group of the last volume, unless the catalogue assigns them.
+    group_last: GroupId,
     together: Together,
+    /// The meta group without the planner, and the control plane with it.
     meta: Meta,
-    /// Of the volumes that have any.
-    clones: Vec<Option<Clones>>,
+    plane: Plane,
     /// The volume that each open device is of.
     devices: BTreeMap<DeviceId, usize>,
     agenda: Agenda,
@@ -141,16 +138,18 @@ pub(crate) struct ScenarioRun<'a> {
     draining: BTreeSet<usize>,
     /// Faults are over: what is down comes up only if it is to.
     is_healing: bool,
+    /// Nodes that have not healed with the others.
+    stranded: BTreeSet<usize>,
+    /// The versions of blocks that were corrupted, each with its address and its stored bytes.
+    corrupted: BTreeSet<(u64, bytes::Bytes)>,
     injected: BTreeMap<Kind, u64>,
-    served_after_ns: u64,
-    /// A volume is not served because a disk that its majority needs is full.
-    is_short_of_room: bool,
+    counts: BTreeMap<String, u64>,
 }
 
 fn setup_of(scenario: &Scenario, mutant: Mutant) -> Setup {
     let span = |(from, to): (u64, u64)| (from * MICROSECOND, to * MICROSECOND);
     let mut setup = Setup {
-        nodes: scenario.nodes,
+        nodes: scenario.nodes + scenario.planner.map_or(0, |_| planner::SPARES),
         disk_bytes: scenario.disk_mib << 20,
         segment_bytes: scenario.segment_mib << 20,
         write_latency: span(scenario.write_latency_us),
@@ -190,11 +189,8 @@ fn setup_of(scenario: &Scenario, mutant: Mutant) -> Setup {
         bytes_per_s: scenario.scrub_mib_per_s << 20,
         every: SCRUBBED_EVERY,
     };
+    scenario.hardware.inspect(|hardware| hardware.apply(&mut setup));
     setup
-}
-
-fn group_of(volume: usize) -> GroupId {
-    GroupId(GroupId::FIRST_VOLUME.get() + volume as u64)
 }
 
 impl<'a> ScenarioRun<'a> {
@@ -202,24 +198,24 @@ impl<'a> ScenarioRun<'a> {
         let mut cluster = Cluster::new(setup_of(scenario, watch.mutant));
         cluster.trace.is_printing |= watch.is_printing;
         cluster.takes_notice = true;
-        for (node, ppm) in cluster.nodes.iter_mut().zip(&scenario.drift_ppm) {
-            node.clock.set_rate(0, *ppm);
+        for (number, node) in cluster.nodes.iter_mut().enumerate() {
+            node.clock
+                .set_rate(0, scenario.drift_ppm.get(number).copied().unwrap_or(0));
             node.disk.spoils_torn = true;
         }
         Self {
             scenario,
             cluster,
             rng: Rng::new(scenario.seed ^ 0x4E75_4E21),
-            users: Vec::new(),
-            replacements: Vec::new(),
-            snapshots: Vec::new(),
-            together: Together::new(scenario.seed),
+            volumes: Vec::new(),
+            group_last: GroupId::META,
+            together: Together::default(),
             meta: Meta::default(),
-            clones: Vec::new(),
+            plane: Plane::default(),
             devices: BTreeMap::new(),
             agenda: Agenda::default(),
             cuts: BTreeMap::new(),
-            atlas: Atlas::new(scenario),
+            atlas: Atlas::default(),
             lost: BTreeSet::new(),
             liars: BTreeSet::new(),
             bad_disks: BTreeSet::new(),
@@ -227,82 +223,97 @@ impl<'a> ScenarioRun<'a> {
             failing: BTreeMap::new(),
             draining: BTreeSet::new(),
             is_healing: false,
+            stranded: BTreeSet::new(),
+            corrupted: BTreeSet::new(),
             injected: BTreeMap::new(),
-            served_after_ns: 0,
-            is_short_of_room: false,
+            counts: BTreeMap::new(),
         }
     }
 
-    fn outcome(self) -> Outcome {
-        let sum = |what: fn(&Users) -> u64| self.users.iter().map(what).sum();
+    fn outcome(mut self) -> Outcome {
+        let common: [(Feature, bool); 4] = [
+            (
+                Feature::Aged,
+                self.volumes
+                    .iter()
+                    .any(|own| own.plan.ageing_writes > 0 && own.plan.filled_blocks > 0),
+            ),
+            (Feature::Full, self.cluster.fullest_permille >= 900),
+            (Feature::Capped, self.scenario.hardware.is_some()),
+            (Feature::Planner, self.scenario.planner.is_some()),
+        ];
+        for own in &mut self.volumes {
+            own.features
+                .extend(common.iter().filter(|(_, is_on)| *is_on).map(|(feature, _)| feature));
+            let history = &own.load.history;
+            for (what, count) in [
+                ("writes acknowledged", history.acknowledged),
+                ("sectors checked", history.checked),
+            ] {
+                *self.counts.entry(what.to_owned()).or_default() += count;
+            }
+        }
         Outcome {
-            seed: self.scenario.seed,
-            simulated_ns: self.cluster.now,
-            acknowledged: sum(|users| users.load.history.acknowledged),
-            checked: sum(|users| users.load.history.checked),
-            refused: sum(|users| users.load.refusals),
-            together: self.together.made,
-            is_excused: self.is_short_of_room,
-            clones: self.clones.iter().flatten().map(Clones::count).sum(),
-            served_after_ns: self.served_after_ns,
+            simulated_s: self.cluster.now / SECOND,
+            features: self.volumes.into_iter().map(|own| own.features).collect(),
             trace: self.cluster.trace.digest(),
             injected: self.injected,
             rows: self.cluster.rows,
             space: self.cluster.space,
+            counts: self.counts,
             violation: None,
         }
     }
 
     fn go(&mut self) {
-        for volume in 0..self.scenario.volumes.len() {
-            self.create(volume);
+        match self.scenario.planner {
+            Some(plan) => self.found(plan),
+            None => self.create_meta(),
         }
-        self.create_meta();
-        let start = self.cluster.now;
-        self.cluster.notices.clear();
+        self.scenario.volumes.iter().for_each(|plan| self.create(plan));
+        (0..self.volumes.len()).for_each(|volume| self.fill(volume));
+        (0..self.volumes.len()).for_each(|volume| self.begin_volume(volume));
+        self.after_us(1_000_000, Act::Together);
+        self.after_us(0, Act::CheckBounds);
+        self.begin_planned();
         for (place, planned) in self.scenario.faults.iter().enumerate() {
-            self.agenda.plan(start + planned.at_us * MICROSECOND, Act::Fault(place));
+            if planned.at_us < self.scenario.heal_at_us {
+                self.after_us(planned.at_us, Act::Fault(place));
+            }
         }
-        for volume in 0..self.users.len() {
-            self.begin_users(volume);
-            self.begin_snapshots(volume);
-            self.begin_clones(volume);
-        }
-        self.begin_together();
-        self.agenda.plan(start, Act::CheckBounds);
-        self.run_to(start + self.scenario.heal_at_us * MICROSECOND);
-        self.heal_majority();
-        if self.is_short_of_room {
-            // What cannot be served cannot come to an end either. Whatever was read until then was right.
-            return;
-        }
+        self.run_to(self.cluster.now + self.scenario.heal_at_us * MICROSECOND);
+        self.heal_some();
+        self.check_liveness();
         self.heal_all();
+        self.check_liveness();
+        self.finish_work();
+        self.check_losses();
         self.verify();
-        if self.scenario.volumes.iter().any(|volume| volume.witness) {
-            return;
-        }
-        pages::check(self.scenario.seed, self.cluster.setup.mutant);
-        salvage::check(self.scenario.seed, self.cluster.setup.mutant);
-        sizes::check(self.scenario.seed, self.cluster.setup.mutant);
-        crate::capped::check_briefly(self.scenario.seed, self.cluster.setup.mutant);
+        self.scenario.planner.inspect(|plan| self.end_planned(*plan));
     }
 
-    fn create(&mut self, volume: usize) {
-        let plan = &self.scenario.volumes[volume];
-        let mut spec = self.cluster.spec_on(group_of(volume), plan.blocks, &plan.members);
-        if plan.witness {
-            spec.members[2].kind = MemberKind::Witness;
-        }
-        self.cluster.create(&spec);
-        if plan.encrypted {
-            self.cluster.encrypt(spec.group, users::stamps_of(volume));
-        }
-        self.users.push(Users::new(self.scenario, volume, spec));
-        self.replacements.push(None);
-        self.snapshots.push(Snapshots::default());
-        let clones = self.scenario.volumes[volume].clones;
-        self.clones
-            .push(clones.then(|| Clones::new(self.scenario.seed, volume)));
+    /// How many machines there are or have been.
+    fn nodes(&self) -> usize {
+        self.scenario.nodes.max(self.plane.machines.len())
+    }
+
+    /// Plans an act in so many microseconds.
+    fn after_us(&mut self, us: u64, act: Act) {
+        self.agenda.plan(self.cluster.now + us * MICROSECOND, act);
+    }
+
+    /// Plans an act after a random pause of up to so many milliseconds.
+    fn within_ms(&mut self, ms: u64, act: Act) {
+        let us: u64 = self.rng.between(ms * 20, ms * 1000);
+        self.after_us(us, act);
+    }
+
+    /// Counts something that has happened, and traces it.
+    fn note(&mut self, what: &str, detail: impl Debug) {
+        self.cluster
+            .trace
+            .say(self.cluster.now, format_args!("=== {what}: {detail:?}"));
+        *self.counts.entry(what.to_owned()).or_default() += 1;
     }
 
     /// Lets everything happen up to `end`.
@@ -324,16 +335,21 @@ impl<'a> ScenarioRun<'a> {
         self.cluster.advance_to(end);
     }
 
-    /// Lets everything happen until something holds; false if it does not within `limit`.
+    /// Lets everything happen until something holds; false if it does not within `limit`. It is asked less often as time passes.
     fn run_until(&mut self, limit: Duration, mut holds: impl FnMut(&mut Self) -> bool) -> bool {
-        let end = self.cluster.now + u64::try_from(limit.as_nanos()).unwrap();
+        let (began, end): (u64, u64) = (self.cluster.now, self.cluster.now + self.scaled(limit));
         while !holds(self) {
             if self.cluster.now >= end {
                 return false;
             }
-            self.run_to((self.cluster.now + 2 * MILLISECOND).min(end));
+            self.run_to(end.min(self.cluster.now + 2 * MILLISECOND + (self.cluster.now - began) / 64));
         }
         true
+    }
+
+    /// The nanoseconds of a time limit on this hardware.
+    fn scaled(&self, limit: Duration) -> u64 {
+        u64::try_from(limit.as_nanos()).unwrap() * if self.scenario.hardware.is_some() { 4 } else { 1 }
     }
 
     /// Acts upon what the cluster has given notice of.
@@ -348,6 +364,7 @@ impl<'a> ScenarioRun<'a> {
                 Notice::DiskFailed { node, life, why } => self.on_disk_failed(node, life, &why),
                 Notice::Recovered { node } => {
                     self.start_applying(node);
+                    self.tell_alone_volumes(node);
                     self.on_recovered(node);
                 }
                 Notice::SegmentBegun { node } => self.on_segment_begun(node),
@@ -366,13 +383,18 @@ impl<'a> ScenarioRun<'a> {
 
     fn act(&mut self, act: Act) {
         match act {
-            Act::Fault(place) => self.inject(place),
+            Act::Fault(place) => self.inject(&self.scenario.faults[place].fault),
+            Act::Sequel(place) => self.follow_revert(place),
+            Act::Restore(volume) => self.restore(volume),
+            Act::Inspect => self.inspect(),
+            Act::Tick => self.tick(),
             Act::Submit { volume, slot, opening } => self.submit(volume, slot, opening),
             Act::Reopen { volume, slot } => self.reopen(volume, slot),
             Act::Stray { volume, device } => self.stray(volume, device),
             Act::CloseStray { volume, device } => self.close_stray(volume, device),
             Act::CheckBounds => {
                 self.check_bounds();
+                self.note_features();
                 self.agenda.plan(self.cluster.now + BOUNDS_EVERY, Act::CheckBounds);
             }
             Act::Start(node) => self.start(node),
@@ -399,7 +421,7 @@ impl<'a> ScenarioRun<'a> {
             Act::Clones(volume) => self.clones(volume),
             Act::Administer(volume) => self.administer(volume),
             Act::Grow(volume) => self.drive_growth(volume),
-            Act::Calm(volume) => self.users[volume].calm(),
+            Act::Calm(volume) => self.volumes[volume].calm(),
             Act::KeepMeta => self.keep_meta(),
             Act::Propose => self.propose(),
         }

@@ -8,14 +8,13 @@
 
 use cairn_api::ids::SnapshotId;
 use cairn_core::event::{BARRIER_TIME_MAX, BarrierRequest, BarrierStep, Command};
-use cairn_history::register::Cut;
-use cairn_history::rng::Rng;
+use cairn_history::register::{Cut, OpId};
 
 use crate::cluster::{MILLISECOND, SECOND};
 
+use super::ScenarioRun;
 use super::agenda::Act;
 use super::asking::GivenCommand;
-use super::{ScenarioRun, group_of};
 
 /// One volume of an attempt.
 struct Member {
@@ -36,57 +35,36 @@ struct Attempt {
 }
 
 /// Whoever coordinates.
+#[derive(Default)]
 pub(super) struct Together {
-    rng: Rng,
     token_last: u64,
     attempt: Option<Attempt>,
-    /// Snapshots that were made.
-    pub(super) made: u64,
-}
-
-impl Together {
-    pub(super) fn new(seed: u64) -> Self {
-        Self {
-            rng: Rng::new(seed ^ 0x7063_7448),
-            token_last: 0,
-            attempt: None,
-            made: 0,
-        }
-    }
 }
 
 impl ScenarioRun<'_> {
-    pub(super) fn begin_together(&mut self) {
-        let with_snapshots = self.scenario.volumes.iter().filter(|volume| volume.snapshots);
-        if with_snapshots.count() > 1 {
-            self.agenda.plan(self.cluster.now + SECOND, Act::Together);
-        }
-    }
-
     /// Takes whatever the coordinator does a step further.
     pub(super) fn together(&mut self) {
         match self.together.attempt.take() {
             Some(attempt) => self.together.attempt = self.go_on_together(attempt),
-            None if self.users.iter().all(|users| users.is_over) => return,
+            None if self.is_healing => return,
             None => self.together.attempt = self.begin_attempt(),
         }
         let is_idle = self.together.attempt.is_none();
         let pause = if is_idle { 3 * SECOND } else { 5 * MILLISECOND };
-        let at = self.cluster.now + self.together.rng.between(1, pause);
+        let at = self.cluster.now + self.rng.between(1, pause);
         self.agenda.plan(at, Act::Together);
     }
 
     /// Asks whoever seems to lead each volume to hold its writes.
     fn begin_attempt(&mut self) -> Option<Attempt> {
         let mut chosen = Vec::new();
-        for volume in 0..self.users.len() {
-            let claimants = self.cluster.claimants(group_of(volume));
-            let leader = claimants.get(self.together.rng.pick(claimants.len().max(1)));
-            if let Some(leader) = leader
-                && self.scenario.volumes[volume].snapshots
-                && self.snapshots[volume].can_take_another()
+        for volume in 0..self.volumes.len() {
+            if self.volumes[volume].snapshots.can_take_another()
+                && self.is_in_use(volume)
+                && let Some(leader) = self.some_leader(self.group_of(volume))
+                && let Some(snapshot) = self.next_snapshot(volume)
             {
-                chosen.push((volume, *leader));
+                chosen.push((volume, leader, snapshot));
             }
         }
         if chosen.len() < 2 {
@@ -98,10 +76,11 @@ impl ScenarioRun<'_> {
             members: Vec::new(),
             taking: None,
         };
-        for (volume, leader) in chosen {
+        for (volume, leader, snapshot) in chosen {
+            self.volumes[volume].snapshots.begin_together();
             let mut member = Member {
                 volume,
-                snapshot: self.snapshots[volume].begin_together(),
+                snapshot,
                 leader,
                 asked: None,
                 cut: None,
@@ -114,7 +93,7 @@ impl ScenarioRun<'_> {
 
     fn ask_member(&mut self, token: u64, member: &mut Member, step: BarrierStep) {
         let request = BarrierRequest {
-            group: group_of(member.volume),
+            group: self.group_of(member.volume),
             token,
             step,
         };
@@ -131,7 +110,7 @@ impl ScenarioRun<'_> {
     }
 
     fn go_on_together(&mut self, mut attempt: Attempt) -> Option<Attempt> {
-        if self.together.rng.below(400) == 0 {
+        if self.rng.below(400) == 0 {
             // Coordinators die: nobody ends what is held.
             return self.abandon(attempt);
         }
@@ -160,9 +139,11 @@ impl ScenarioRun<'_> {
                 attempt.taking = Some((count + 1, now + self.until_next()));
             }
             Some((count, _)) if count == attempt.members.len() && is_done => {
-                self.together.made += attempt.members.len() as u64;
+                self.note("group snapshots", attempt.token);
                 for member in attempt.members {
-                    self.snapshots[member.volume].end_together(member.snapshot, member.cut);
+                    self.volumes[member.volume]
+                        .snapshots
+                        .end_together(member.snapshot, member.cut);
                 }
                 return None;
             }
@@ -173,23 +154,22 @@ impl ScenarioRun<'_> {
 
     /// Mostly short, as between requests that are sent at the same time; sometimes as long as a hold lasts.
     fn until_next(&mut self) -> u64 {
-        let rng = &mut self.together.rng;
+        let rng = &mut self.rng;
         let scale = [1, 1, 10, 100, 400][rng.pick(5)];
         rng.below(5 * MILLISECOND * scale)
     }
 
     /// What a volume holds now, as far as it is known.
     fn state_now(&mut self, volume: usize) -> Cut {
-        let sectors = self.applied_blocks(volume) * 8;
-        let now = self.cluster.now;
-        let history = &mut self.users[volume].load.history;
-        let cut = history.begin_cut(now, sectors);
-        history.end_cut(now, cut)
+        let cut: OpId = self.begin_cut(volume);
+        self.end_cut(volume, cut)
     }
 
     fn abandon(&mut self, attempt: Attempt) -> Option<Attempt> {
         for member in attempt.members {
-            self.snapshots[member.volume].end_together(member.snapshot, None);
+            self.volumes[member.volume]
+                .snapshots
+                .end_together(member.snapshot, None);
         }
         None
     }

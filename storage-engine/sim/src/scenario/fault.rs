@@ -1,6 +1,7 @@
 //! The kinds of fault, each with the parameters that are needed to replay it.
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumDiscriminants, VariantArray};
 
 /// A fault and when it comes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -17,6 +18,8 @@ pub enum Target {
     Node(usize),
     /// Whoever leads this volume.
     Leader(usize),
+    /// Whoever leads the meta group.
+    MetaLeader,
     /// Where the first client of this volume is.
     User(usize),
 }
@@ -44,8 +47,9 @@ pub enum Move {
     Forced,
 }
 
-/// What can go wrong, or is asked for at a bad moment.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+/// What can go wrong, or is asked for at a bad moment. Volumes and clients are counted round, so any number names one.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, EnumDiscriminants)]
+#[strum_discriminants(name(Kind), derive(PartialOrd, Ord, Serialize, VariantArray))]
 pub enum Fault {
     /// The node loses power, and comes back.
     Crash { node: Target, down_us: u64 },
@@ -169,100 +173,36 @@ pub enum Fault {
     /// A replica is replaced, or the leader restarts. Up to so many times, a node then stalls or loses power just after its replica has
     /// changed its role or its members.
     ChangeAmbush { volume: usize, for_us: u64, strikes: u64 },
-}
-
-/// A fault without its particulars.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum Kind {
-    Crash,
-    Kill,
-    PowerCut,
-    Pause,
-    Partition,
-    OneWay,
-    Clog,
-    BreakLink,
-    Garble,
-    SlowDisk,
-    Stall,
-    WriteError,
-    ReadErrors,
-    Misreads,
-    Rot,
-    BadSectors,
-    Phantom,
-    Misdirected,
-    Wipe,
-    Shrink,
-    Replace,
-    ClockJump,
-    ClockRate,
-    Transfer,
-    HandOver,
-    Burst,
-    TrimStorm,
-    Move,
-    VoteAmbush,
-    LeaderAmbush,
-    TransferTrap,
-    RestartTrap,
-    LeaseTrap,
-    ResendTrap,
-    LateAmbush,
-    TornAmbush,
-    Grow,
-    CheckpointAmbush,
-    HiddenTail,
-    Hang,
-    Crawl,
-    ChangeAmbush,
-}
-
-impl Kind {
-    pub const ALL: [Self; 42] = [
-        Self::Crash,
-        Self::Kill,
-        Self::PowerCut,
-        Self::Pause,
-        Self::Partition,
-        Self::OneWay,
-        Self::Clog,
-        Self::BreakLink,
-        Self::Garble,
-        Self::SlowDisk,
-        Self::Stall,
-        Self::WriteError,
-        Self::ReadErrors,
-        Self::Misreads,
-        Self::Rot,
-        Self::BadSectors,
-        Self::Phantom,
-        Self::Misdirected,
-        Self::Wipe,
-        Self::Shrink,
-        Self::Replace,
-        Self::ClockJump,
-        Self::ClockRate,
-        Self::Transfer,
-        Self::HandOver,
-        Self::Burst,
-        Self::TrimStorm,
-        Self::Move,
-        Self::VoteAmbush,
-        Self::LeaderAmbush,
-        Self::TransferTrap,
-        Self::RestartTrap,
-        Self::LeaseTrap,
-        Self::ResendTrap,
-        Self::LateAmbush,
-        Self::TornAmbush,
-        Self::Grow,
-        Self::CheckpointAmbush,
-        Self::HiddenTail,
-        Self::Hang,
-        Self::Crawl,
-        Self::ChangeAmbush,
-    ];
+    /// The clients overwrite the whole volume with requests of 1 MiB.
+    Rewrite { volume: usize },
+    /// The volume is reverted to one of its snapshots. `then` comes just after the revert has begun.
+    Revert {
+        volume: usize,
+        is_cancelled: bool,
+        then: Option<Box<Fault>>,
+    },
+    /// Every copy of some blocks is corrupted or becomes unreadable, except on the spared node.
+    Lose {
+        volume: usize,
+        first: u64,
+        blocks: u64,
+        spared: Option<Target>,
+        is_unreadable: bool,
+    },
+    /// An administrator asks the planner to empty the node's disk.
+    RemoveDisk { node: Target },
+    /// The node's disk is put into another pool.
+    ChangePool { node: Target },
+    /// The meta leader alone cannot reach the node's control API.
+    Blind { node: Target },
+    /// The node is drained, and stops once that is approved.
+    Drain { node: Target, retires: bool },
+    /// A machine joins.
+    AddNode,
+    /// The catalogue places a new volume.
+    AddVolume,
+    /// A volume gets another replica count, or an unused one is deleted.
+    ChangeVolume,
 }
 
 impl Kind {
@@ -272,112 +212,5 @@ impl Kind {
             self,
             Self::Rot | Self::BadSectors | Self::Phantom | Self::Misdirected | Self::Wipe | Self::Shrink
         )
-    }
-}
-
-fn named(target: &mut Target) -> Option<&mut usize> {
-    match target {
-        Target::Node(_) => None,
-        Target::Leader(volume) | Target::User(volume) => Some(volume),
-    }
-}
-
-impl Fault {
-    /// The volumes that it names.
-    pub fn volumes_mut(&mut self) -> Vec<&mut usize> {
-        let targets: Vec<&mut Target> = match self {
-            Self::Partition { nodes, .. } => nodes.iter_mut().collect(),
-            Self::OneWay { from, to, .. }
-            | Self::Clog { from, to, .. }
-            | Self::BreakLink { from, to }
-            | Self::Garble { from, to, .. } => vec![from, to],
-            Self::Crash { node, .. }
-            | Self::Kill { node, .. }
-            | Self::Pause { node, .. }
-            | Self::SlowDisk { node, .. }
-            | Self::Stall { node, .. }
-            | Self::Hang { node, .. }
-            | Self::Crawl { node }
-            | Self::WriteError { node, .. }
-            | Self::ReadErrors { node, .. }
-            | Self::Misreads { node, .. }
-            | Self::Rot { node, .. }
-            | Self::BadSectors { node, .. }
-            | Self::Phantom { node }
-            | Self::Misdirected { node, .. }
-            | Self::Wipe { node }
-            | Self::Shrink { node, .. }
-            | Self::LateAmbush { node, .. }
-            | Self::TornAmbush { node, .. }
-            | Self::CheckpointAmbush { node, .. }
-            | Self::HiddenTail { node, .. }
-            | Self::ClockJump { node, .. }
-            | Self::ClockRate { node, .. }
-            | Self::HandOver { node, .. } => vec![node],
-            Self::Transfer { volume, .. }
-            | Self::Burst { volume, .. }
-            | Self::TrimStorm { volume, .. }
-            | Self::Grow { volume, .. }
-            | Self::Move { volume, .. }
-            | Self::TransferTrap { volume, .. }
-            | Self::RestartTrap { volume, .. }
-            | Self::LeaseTrap { volume, .. }
-            | Self::ResendTrap { volume, .. }
-            | Self::ChangeAmbush { volume, .. }
-            | Self::LeaderAmbush { volume, .. } => return vec![volume],
-            Self::Replace { volume, node, .. } => {
-                let named = named(node);
-                return std::iter::once(volume).chain(named).collect();
-            }
-            Self::PowerCut { .. } | Self::VoteAmbush { .. } => return Vec::new(),
-        };
-        targets.into_iter().filter_map(named).collect()
-    }
-
-    pub const fn kind(&self) -> Kind {
-        match self {
-            Self::Crash { .. } => Kind::Crash,
-            Self::Kill { .. } => Kind::Kill,
-            Self::PowerCut { .. } => Kind::PowerCut,
-            Self::Pause { .. } => Kind::Pause,
-            Self::Partition { .. } => Kind::Partition,
-            Self::OneWay { .. } => Kind::OneWay,
-            Self::Clog { .. } => Kind::Clog,
-            Self::BreakLink { .. } => Kind::BreakLink,
-            Self::Garble { .. } => Kind::Garble,
-            Self::SlowDisk { .. } => Kind::SlowDisk,
-            Self::Stall { .. } => Kind::Stall,
-            Self::Hang { .. } => Kind::Hang,
-            Self::Crawl { .. } => Kind::Crawl,
-            Self::WriteError { .. } => Kind::WriteError,
-            Self::ReadErrors { .. } => Kind::ReadErrors,
-            Self::Misreads { .. } => Kind::Misreads,
-            Self::Rot { .. } => Kind::Rot,
-            Self::BadSectors { .. } => Kind::BadSectors,
-            Self::Phantom { .. } => Kind::Phantom,
-            Self::Misdirected { .. } => Kind::Misdirected,
-            Self::Wipe { .. } => Kind::Wipe,
-            Self::Shrink { .. } => Kind::Shrink,
-            Self::Replace { .. } => Kind::Replace,
-            Self::ClockJump { .. } => Kind::ClockJump,
-            Self::ClockRate { .. } => Kind::ClockRate,
-            Self::Transfer { .. } => Kind::Transfer,
-            Self::HandOver { .. } => Kind::HandOver,
-            Self::Burst { .. } => Kind::Burst,
-            Self::TrimStorm { .. } => Kind::TrimStorm,
-            Self::Move { .. } => Kind::Move,
-            Self::VoteAmbush { .. } => Kind::VoteAmbush,
-            Self::LeaderAmbush { .. } => Kind::LeaderAmbush,
-            Self::TransferTrap { .. } => Kind::TransferTrap,
-            Self::RestartTrap { .. } => Kind::RestartTrap,
-            Self::LeaseTrap { .. } => Kind::LeaseTrap,
-            Self::ResendTrap { .. } => Kind::ResendTrap,
-            Self::LateAmbush { .. } => Kind::LateAmbush,
-            Self::TornAmbush { .. } => Kind::TornAmbush,
-            Self::Grow { .. } => Kind::Grow,
-            Self::ChangeAmbush { .. } => Kind::ChangeAmbush,
-            Self::CheckpointAmbush { .. } => Kind::CheckpointAmbush,
-            Self::HiddenTail { .. } => Kind::HiddenTail,
-        }
     }
 }

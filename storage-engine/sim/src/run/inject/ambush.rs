@@ -9,8 +9,8 @@ use cairn_history::content::SECTOR;
 use crate::cluster::{MICROSECOND, MILLISECOND};
 use crate::scenario::{Direction, Fault, Kind, Target};
 
+use super::super::ScenarioRun;
 use super::super::agenda::Act;
-use super::super::{ScenarioRun, group_of};
 use super::changes::Changes;
 
 /// Those that are laid, at most one of a kind.
@@ -82,7 +82,7 @@ impl ScenarioRun<'_> {
                 down_us,
             } => {
                 self.ambushes.append = Some(Append {
-                    group: group_of(volume),
+                    group: self.group_of(self.named(volume)),
                     until: now + for_us * MICROSECOND,
                     down: down_us * MICROSECOND,
                 });
@@ -105,9 +105,9 @@ impl ScenarioRun<'_> {
                 });
             }
             Fault::TransferTrap { volume, to, for_us } => {
-                self.hand_over(volume, to)?;
+                self.hand_over(self.named(volume), to)?;
                 self.ambushes.transfer = Some(Transfer {
-                    group: group_of(volume),
+                    group: self.group_of(self.named(volume)),
                     until: now + 500 * MILLISECOND,
                     cut: for_us * MICROSECOND,
                 });
@@ -117,14 +117,14 @@ impl ScenarioRun<'_> {
                 apart_us,
                 for_us,
                 down_us,
-            } => return self.restart_trap(volume, (apart_us, for_us, down_us)),
+            } => return self.restart_trap(self.named(volume), (apart_us, for_us, down_us)),
             Fault::ChangeAmbush {
                 volume,
                 for_us,
                 strikes,
-            } => self.await_changes(volume, for_us, strikes),
-            Fault::LeaseTrap { volume, for_us } => return self.lease_trap(volume, for_us),
-            Fault::ResendTrap { volume, delay_us } => return self.resend_trap(volume, delay_us),
+            } => self.await_changes(self.named(volume), for_us, strikes),
+            Fault::LeaseTrap { volume, for_us } => return self.lease_trap(self.named(volume), for_us),
+            Fault::ResendTrap { volume, delay_us } => return self.resend_trap(self.named(volume), delay_us),
             _ => {}
         }
         None
@@ -142,13 +142,13 @@ impl ScenarioRun<'_> {
     /// moment. Those that the leader lost first have long been ready to elect another; only the restarted one holds them
     /// back, as long as the leader may count on it.
     fn restart_trap(&mut self, volume: usize, (apart_us, for_us, down_us): (u64, u64, u64)) -> Option<()> {
-        let leader = self.cluster.leader(group_of(volume))?;
+        let leader = self.cluster.leader(self.group_of(volume))?;
         let others = self.members(volume).into_iter().filter(|member| *member != leader);
         let others: Vec<usize> = others.collect();
         let kept = *others.get(self.rng.pick(others.len().max(1)))?;
         let node = Some(kept).filter(|node| self.cluster.nodes[*node].is_running())?;
         let length = (apart_us + for_us) * MICROSECOND;
-        for other in (0..self.scenario.nodes).filter(|other| *other != leader && *other != kept) {
+        for other in (0..self.nodes()).filter(|other| *other != leader && *other != kept) {
             self.cut(leader, other, length);
             self.cut(other, leader, length);
         }
@@ -171,8 +171,8 @@ impl ScenarioRun<'_> {
     /// The leader hands over to the node that uses the volume if that has a replica, or to whomever it likes, as before a
     /// restart.
     fn hand_over(&mut self, volume: usize, to: usize) -> Option<()> {
-        let leader = self.cluster.leader(group_of(volume))?;
-        let user = self.users[volume].slots.first().map_or(to, |slot| slot.node);
+        let leader = self.cluster.leader(self.group_of(volume))?;
+        let user = self.volumes[volume].slots.first().map_or(to, |slot| slot.node);
         if user != leader && self.members(volume).contains(&user) {
             return self.transfer(volume, user);
         }
@@ -186,7 +186,7 @@ impl ScenarioRun<'_> {
     fn lease_trap(&mut self, volume: usize, for_us: u64) -> Option<()> {
         const STEP_US: u64 = 600_000;
         const STEPS: u64 = 4;
-        let node = self.cluster.leader(group_of(volume))?;
+        let node = self.cluster.leader(self.group_of(volume))?;
         for step in 1..=STEPS {
             let by = step * STEP_US * MICROSECOND;
             self.after_us((step - 1) * (STEP_US + 100_000), Act::Delay { node, by });
@@ -203,7 +203,7 @@ impl ScenarioRun<'_> {
             },
         );
         self.after_us(mute_us, Act::Away { volume, node });
-        for other in (0..self.scenario.nodes).filter(|other| *other != node) {
+        for other in (0..self.nodes()).filter(|other| *other != node) {
             self.after_us(mute_us + for_us, Act::Unclog(other, node));
         }
         Some(())
@@ -211,14 +211,13 @@ impl ScenarioRun<'_> {
 
     /// A user asks for much; what is on its way to the leader piles up, and then the connection breaks.
     fn resend_trap(&mut self, volume: usize, delay_us: u64) -> Option<()> {
-        let leader = self.cluster.leader(group_of(volume))?;
-        let user = self.users[volume].slots.first()?.node;
+        let leader = self.cluster.leader(self.group_of(volume))?;
+        let user = self.volumes[volume].slots.first()?.node;
         if user == leader {
             return None;
         }
         let delay = delay_us * MICROSECOND;
-        self.users[volume].is_bursting = true;
-        self.after_us(delay_us + 1_500_000, Act::Calm(volume));
+        self.burst(volume, delay_us + 1_500_000);
         self.cluster.clog(user, leader, Some((delay, delay)));
         self.after_us(delay_us, Act::BreakLink(user, leader));
         self.after_us(delay_us, Act::Unclog(user, leader));
@@ -287,7 +286,7 @@ impl ScenarioRun<'_> {
         if now <= ambush.until {
             self.count(Kind::TransferTrap);
             self.partition(&[leader], Direction::In, ambush.cut);
-            let volume = usize::try_from(group.get() - GroupId::FIRST_VOLUME.get()).unwrap_or_default();
+            let volume = self.volume_of(group).unwrap_or_default();
             self.agenda.plan(now, Act::Away { volume, node: leader });
         }
     }

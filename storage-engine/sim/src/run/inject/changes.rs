@@ -7,8 +7,8 @@ use crate::aim::Strike;
 use crate::cluster::MICROSECOND;
 use crate::scenario::Kind;
 
+use super::super::ScenarioRun;
 use super::super::agenda::Act;
-use super::super::{ScenarioRun, group_of};
 
 /// Not every change is struck, or only the first of a sequence ever would be.
 const STRUCK_PERCENT: u64 = 35;
@@ -24,10 +24,10 @@ pub(super) struct Changes {
 impl ScenarioRun<'_> {
     /// Lays the ambush, and causes changes: a replica is replaced if one can be, and the leader restarts otherwise.
     pub(super) fn await_changes(&mut self, volume: usize, for_us: u64, strikes: u64) {
-        let (now, group): (u64, GroupId) = (self.cluster.now, group_of(volume));
+        let (now, group): (u64, GroupId) = (self.cluster.now, self.group_of(volume));
         let mut rng: Rng = Rng::new(self.scenario.seed ^ now);
         let members: Vec<usize> = self.members(volume);
-        let (old, new): (usize, usize) = (members[rng.pick(members.len())], rng.pick(self.scenario.nodes));
+        let (old, new): (usize, usize) = (members[rng.pick(members.len())], rng.pick(self.nodes()));
         if self.replace(volume, old, new).is_none()
             && let Some(leader) = self.cluster.leader(group)
         {

@@ -35,7 +35,7 @@ impl ScenarioRun<'_> {
             .iter()
             .filter_map(|place| disk.old_page(*place, headers, WRITES_TO_VOUCH))
             .collect();
-        if pages.is_empty() || self.lost.contains(&node) || !self.atlas.damage(node) {
+        if pages.is_empty() || !self.may_damage(node) {
             return None;
         }
         let disk = &mut self.cluster.nodes[node].disk;
@@ -50,7 +50,7 @@ impl ScenarioRun<'_> {
     }
 
     fn lie(&mut self, node: usize, lie: Lie) -> Option<()> {
-        if self.lost.contains(&node) || !self.atlas.damage(node) {
+        if !self.may_damage(node) {
             return None;
         }
         self.cluster.nodes[node].disk.lie_next = Some(lie);
@@ -59,29 +59,27 @@ impl ScenarioRun<'_> {
         Some(())
     }
 
+    /// Whether a disk may be damaged, which it then counts as.
+    pub(in super::super) fn may_damage(&mut self, node: usize) -> bool {
+        let may_have_one_copy: bool =
+            self.scenario.has_small_disks() && self.scenario.volumes.iter().any(|plan| plan.witness);
+        !self.lost.contains(&node) && self.scenario.planner.is_none() && !may_have_one_copy && self.atlas.damage(node)
+    }
+
     fn wipe(&mut self, node: usize) -> Option<()> {
-        if self.lost.contains(&node) || !self.atlas.damage(node) {
-            return None;
-        }
-        self.lose(node);
-        if self.cluster.nodes[node].is_running() {
-            let life = self.cluster.nodes[node].life;
-            self.cluster.crash(node);
-            self.process_ended(node, life);
-        }
-        Some(())
+        (self.may_damage(node) || self.order_successor(node)).then(|| {
+            self.lose(node);
+            self.power_off(node);
+        })
     }
 
     /// Recovery refuses a disk that is too short, so that it may lose power even if it has lied.
     fn shrink(&mut self, node: usize, down: u64) -> Option<()> {
-        if self.lost.contains(&node) || !self.atlas.damage(node) {
+        if !self.may_damage(node) {
             return None;
         }
-        if self.cluster.nodes[node].is_running() {
-            let life = self.cluster.nodes[node].life;
-            self.cluster.crash(node);
-            self.after_death(node, life, down);
-        }
+        self.power_off(node);
+        self.start_later(node, down);
         self.cluster.nodes[node].disk.shrink();
         Some(())
     }

@@ -3,11 +3,8 @@
 use crate::cluster::{MICROSECOND, MILLISECOND, SECOND};
 use crate::scenario::Fault;
 
-use super::super::ScenarioRun;
 use super::super::agenda::Act;
-
-/// Longer than any run.
-const FOR_GOOD: u64 = 3600 * SECOND;
+use super::super::{FOR_GOOD, ScenarioRun};
 
 impl ScenarioRun<'_> {
     pub(super) fn disturb_disk(&mut self, fault: &Fault) -> Option<()> {
@@ -53,7 +50,7 @@ impl ScenarioRun<'_> {
                 for_us,
             } => {
                 let node = self.running(node)?;
-                for node in (0..self.scenario.nodes).filter(|other| everywhere || *other == node) {
+                for node in (0..self.nodes()).filter(|other| everywhere || *other == node) {
                     self.misread(node, percent, for_us);
                 }
             }
@@ -83,7 +80,6 @@ impl ScenarioRun<'_> {
             .say(self.cluster.now, format_args!("=== n{node} gives its disk up: {why}"));
         let down = self.failing.remove(&node);
         let is_injected = down.is_some() && why.contains("simulated write error");
-        let is_full = why.contains("no room left");
         let is_damaged = self.atlas.is_damaged(node);
         // What recovery cannot read may be there: it stops, and is tried again, or somebody clears the place.
         let disk = &mut self.cluster.nodes[node].disk;
@@ -91,14 +87,14 @@ impl ScenarioRun<'_> {
         disk.show_hidden();
         let is_unreadable = why.contains("cannot be read") && (disk.clear_spoiled() || disk.has_failed_a_read);
         assert!(
-            is_injected || is_full || is_unreadable || is_damaged,
+            is_injected || is_unreadable || is_damaged,
             "[disk] node {node} gives its disk up, though nothing is wrong with it: {why}"
         );
         self.process_ended(node, life);
         self.draining.remove(&node);
         if is_damaged && !is_injected && !is_unreadable {
             self.lose(node);
-        } else if !is_full {
+        } else {
             let down = down.unwrap_or_else(|| self.rng.between(100 * MILLISECOND, SECOND));
             self.agenda.plan(self.cluster.now + down, Act::Start(node));
         }

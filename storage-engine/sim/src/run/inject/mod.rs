@@ -9,106 +9,76 @@ mod disks;
 mod network;
 mod nodes;
 
-use crate::cluster::MICROSECOND;
-use crate::scenario::{Fault, Target};
+use cairn_api::ids::GroupId;
 
+use crate::scenario::{Fault, Kind, Target};
+use crate::workload::Mix;
+
+use super::ScenarioRun;
 use super::agenda::Act;
-use super::{ScenarioRun, group_of};
 
 pub(super) use ambush::Ambushes;
 
 impl ScenarioRun<'_> {
-    pub(super) fn inject(&mut self, place: usize) {
-        let fault = &self.scenario.faults[place].fault;
-        let trace = &self.cluster.trace;
-        trace.say(self.cluster.now, format_args!("=== {fault:?}"));
-        if self.take_effect(fault).is_some() {
-            self.count(fault.kind());
+    pub(super) fn inject(&mut self, fault: &Fault) {
+        self.cluster.trace.say(self.cluster.now, format_args!("=== {fault:?}"));
+        // Each of these ignores the faults of the others.
+        let injectors: [fn(&mut Self, &Fault) -> Option<()>; 7] = [
+            Self::disturb_node,
+            Self::disturb_network,
+            Self::disturb_disk,
+            Self::damage,
+            Self::lay_ambush,
+            Self::ask,
+            Self::administer_planned,
+        ];
+        if injectors.iter().any(|injector| injector(self, fault).is_some()) {
+            self.count(Kind::from(fault));
         }
     }
 
+    /// The volume that a fault names.
+    fn named(&self, volume: usize) -> usize {
+        volume % self.volumes.len()
+    }
+
     /// Who that is now, if anybody.
-    fn resolve(&self, target: Target) -> Option<usize> {
+    pub(super) fn resolve(&self, target: Target) -> Option<usize> {
         match target {
             Target::Node(node) => Some(node),
-            Target::Leader(volume) => self.cluster.leader(group_of(volume)),
-            Target::User(volume) => self.users[volume].slots.first().map(|slot| slot.node),
+            Target::Leader(volume) => self.cluster.leader(self.group_of(self.named(volume))),
+            Target::MetaLeader => self.cluster.leader(GroupId::META),
+            Target::User(volume) => self.volumes[self.named(volume)].slots.first().map(|slot| slot.node),
         }
     }
 
     /// The same, if it runs.
-    fn running(&self, target: Target) -> Option<usize> {
+    pub(super) fn running(&self, target: Target) -> Option<usize> {
         self.resolve(target)
             .filter(|node| self.cluster.nodes[*node].is_running())
-    }
-
-    /// Carries out an act after so many microseconds.
-    fn after_us(&mut self, us: u64, act: Act) {
-        self.agenda.plan(self.cluster.now + us * MICROSECOND, act);
-    }
-
-    fn take_effect(&mut self, fault: &Fault) -> Option<()> {
-        match fault {
-            Fault::Crash { .. }
-            | Fault::Kill { .. }
-            | Fault::PowerCut { .. }
-            | Fault::Pause { .. }
-            | Fault::HandOver { .. }
-            | Fault::ClockJump { .. }
-            | Fault::ClockRate { .. } => self.disturb_node(fault),
-            Fault::Partition { .. }
-            | Fault::OneWay { .. }
-            | Fault::Clog { .. }
-            | Fault::BreakLink { .. }
-            | Fault::Garble { .. } => self.disturb_network(fault),
-            Fault::SlowDisk { .. }
-            | Fault::Stall { .. }
-            | Fault::Hang { .. }
-            | Fault::Crawl { .. }
-            | Fault::WriteError { .. }
-            | Fault::ReadErrors { .. }
-            | Fault::Misreads { .. }
-            | Fault::HiddenTail { .. } => self.disturb_disk(fault),
-            Fault::Rot { .. }
-            | Fault::BadSectors { .. }
-            | Fault::Phantom { .. }
-            | Fault::Misdirected { .. }
-            | Fault::Wipe { .. }
-            | Fault::Shrink { .. } => self.damage(fault),
-            Fault::VoteAmbush { .. }
-            | Fault::LeaderAmbush { .. }
-            | Fault::TransferTrap { .. }
-            | Fault::RestartTrap { .. }
-            | Fault::LeaseTrap { .. }
-            | Fault::ResendTrap { .. }
-            | Fault::LateAmbush { .. }
-            | Fault::TornAmbush { .. }
-            | Fault::ChangeAmbush { .. }
-            | Fault::CheckpointAmbush { .. } => self.lay_ambush(fault),
-            Fault::Transfer { .. }
-            | Fault::Burst { .. }
-            | Fault::TrimStorm { .. }
-            | Fault::Grow { .. }
-            | Fault::Move { .. }
-            | Fault::Replace { .. } => self.ask(fault),
-        }
     }
 
     /// What users and the control plane ask for at a bad moment.
     fn ask(&mut self, fault: &Fault) -> Option<()> {
         match *fault {
-            Fault::Transfer { volume, to } => self.transfer(volume, to),
-            Fault::Replace { volume, node, to } => self.replace(volume, self.resolve(node)?, to),
-            Fault::Grow { volume, blocks } => self.grow(volume, blocks),
-            Fault::Burst { volume, for_us } => {
-                self.users[volume].is_bursting = true;
-                self.after_us(for_us, Act::Calm(volume));
-                Some(())
-            }
+            Fault::Transfer { volume, to } => self.transfer(self.named(volume), to)?,
+            Fault::Replace { volume, node, to } => self.replace(self.named(volume), self.resolve(node)?, to)?,
+            Fault::Grow { volume, blocks } => self.grow(self.named(volume), blocks)?,
+            Fault::Burst { volume, for_us } => self.burst(self.named(volume), for_us),
             Fault::TrimStorm { volume, for_us } => {
-                self.users[volume].storm();
+                let volume: usize = self.named(volume);
+                self.volumes[volume].load.mix = Mix {
+                    write: 20,
+                    unaligned: 10,
+                    trim: 30,
+                    zero: 25,
+                    flush: 1,
+                };
                 self.after_us(for_us, Act::Calm(volume));
-                Some(())
+            }
+            Fault::Rewrite { volume } => {
+                let volume: usize = self.named(volume);
+                self.volumes[volume].load.sweep = 0..self.volumes[volume].load.window_blocks;
             }
             Fault::Move {
                 volume,
@@ -116,10 +86,28 @@ impl ScenarioRun<'_> {
                 to,
                 how,
             } => {
-                self.relocate(volume, client, to, how);
-                Some(())
+                let volume: usize = self.named(volume);
+                self.relocate(volume, client.checked_rem(self.volumes[volume].slots.len())?, to, how);
             }
-            _ => None,
+            Fault::Lose {
+                volume,
+                first,
+                blocks,
+                spared,
+                is_unreadable,
+            } => {
+                let spared: Option<usize> = spared.and_then(|node| self.resolve(node));
+                self.lose_blocks(self.named(volume), (first, blocks), spared, is_unreadable)?;
+            }
+            // It is counted when it begins.
+            Fault::Revert { volume, .. } => {
+                let volume: usize = self.named(volume);
+                let place: Option<usize> = self.scenario.faults.iter().position(|planned| planned.fault == *fault);
+                self.volumes[volume].snapshots.points.revert = place.filter(|_| self.volumes[volume].plan.snapshots);
+                return None;
+            }
+            _ => return None,
         }
+        Some(())
     }
 }

@@ -21,7 +21,7 @@ impl ScenarioRun<'_> {
                 let mut inside: Vec<usize> = nodes.iter().filter_map(|node| self.resolve(*node)).collect();
                 inside.sort_unstable();
                 inside.dedup();
-                if inside.is_empty() || inside.len() == self.scenario.nodes {
+                if inside.is_empty() || inside.len() == self.nodes() {
                     return None;
                 }
                 self.partition(&inside, direction, for_us * MICROSECOND);
@@ -55,7 +55,7 @@ impl ScenarioRun<'_> {
     }
 
     pub(in super::super) fn partition(&mut self, inside: &[usize], direction: Direction, length: u64) {
-        let outside = (0..self.scenario.nodes).filter(|node| !inside.contains(node));
+        let outside = (0..self.cluster.nodes.len()).filter(|node| !inside.contains(node));
         let pairs: Vec<(usize, usize)> = outside
             .flat_map(|other| inside.iter().map(move |one| (*one, other)))
             .collect();
@@ -80,7 +80,7 @@ impl ScenarioRun<'_> {
 
     /// Everything that the others send to a node takes so long.
     pub(in super::super) fn delay_to(&mut self, node: usize, by: u64) {
-        for other in (0..self.scenario.nodes).filter(|other| *other != node) {
+        for other in (0..self.nodes()).filter(|other| *other != node) {
             self.cluster.clog(other, node, Some((by, by)));
         }
     }

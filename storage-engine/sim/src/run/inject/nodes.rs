@@ -44,20 +44,31 @@ impl ScenarioRun<'_> {
             Fault::ClockRate { node, ppm, for_us } => {
                 let node = self.resolve(node)?;
                 self.set_clock_rate(node, ppm);
-                self.after_us(for_us, Act::ClockRate(node, self.scenario.drift_ppm[node]));
+                self.after_us(
+                    for_us,
+                    Act::ClockRate(node, self.scenario.drift_ppm.get(node).copied().unwrap_or(0)),
+                );
             }
             _ => return None,
         }
         Some(())
     }
 
-    pub(super) fn crash(&mut self, node: usize, down: u64) -> Option<()> {
+    /// A node loses power, and stays down.
+    pub(in super::super) fn power_off(&mut self, node: usize) {
+        if self.cluster.nodes[node].is_running() {
+            let life = self.cluster.nodes[node].life;
+            self.cluster.crash(node);
+            self.process_ended(node, life);
+        }
+    }
+
+    pub(in super::super) fn crash(&mut self, node: usize, down: u64) -> Option<()> {
         if !self.cluster.nodes[node].is_running() || self.must_keep_power(node) {
             return None;
         }
-        let life = self.cluster.nodes[node].life;
-        self.cluster.crash(node);
-        self.after_death(node, life, down);
+        self.power_off(node);
+        self.start_later(node, down);
         Some(())
     }
 
@@ -83,12 +94,12 @@ impl ScenarioRun<'_> {
         }
         let life = self.cluster.nodes[node].life;
         self.cluster.kill(node);
-        self.after_death(node, life, down);
+        self.process_ended(node, life);
+        self.start_later(node, down);
         Some(())
     }
 
-    pub(super) fn after_death(&mut self, node: usize, life: u64, down: u64) {
-        self.process_ended(node, life);
+    pub(super) fn start_later(&mut self, node: usize, down: u64) {
         self.draining.remove(&node);
         if self.failing.remove(&node).is_some() {
             self.cluster.nodes[node].disk.fail_next_write = false;
@@ -98,7 +109,7 @@ impl ScenarioRun<'_> {
 
     fn power_cut(&mut self, down_us: u64, spread_us: u64) -> Option<()> {
         let mut cut = None;
-        for node in 0..self.scenario.nodes {
+        for node in 0..self.nodes() {
             let down = (down_us + self.rng.below(spread_us + 1)) * MICROSECOND;
             cut = self.crash(node, down).or(cut);
         }
@@ -114,6 +125,7 @@ impl ScenarioRun<'_> {
             self.cluster.nodes[node].disk.has_failed_a_read = false;
             self.cluster.nodes[node].disk.misreads_percent = 0;
             self.cluster.start(node);
+            self.start_engine(node);
         }
     }
 
@@ -129,7 +141,7 @@ impl ScenarioRun<'_> {
 
     /// Asks the leader, as a gateway does, to hand over to a member.
     pub(super) fn transfer(&mut self, volume: usize, to: usize) -> Option<()> {
-        let spec = self.users[volume].load.spec.clone();
+        let spec = self.volumes[volume].load.spec.clone();
         self.cluster.transfer_leader(&spec, to)
     }
 }

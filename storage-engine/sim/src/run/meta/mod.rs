@@ -4,7 +4,7 @@
 //! compacted continually, stores are wiped and members are replaced ([`upkeep`]). Every member must still have the same state at each
 //! index ([`store`]).
 //!
-//! The meta group exists only in scenarios without permanent disk damage.
+//! The meta group exists only in scenarios without permanent disk damage. Under the planner it has the real catalogue instead.
 
 mod store;
 mod upkeep;
@@ -50,8 +50,7 @@ pub(super) struct Meta {
 
 /// The nodes with a replica of it; none in a run that may lose disks.
 fn members(scenario: &Scenario) -> Option<Vec<usize>> {
-    let may_lose = scenario.faults.iter().any(|planned| planned.fault.kind().is_damage());
-    if may_lose {
+    if scenario.has_damage() {
         return None;
     }
     let rng = &mut Rng::new(scenario.seed ^ 0x3E7A_6209);
@@ -88,11 +87,8 @@ impl ScenarioRun<'_> {
     /// Somebody who leads is asked for the next command, and what has come of the others is looked at.
     pub(super) fn propose(&mut self) {
         self.check_commands();
-        let leaders: Vec<usize> = (0..self.scenario.nodes)
-            .filter(|node| self.cluster.nodes[*node].leads(GroupId::META))
-            .collect();
-        if let Some(leader) = leaders.get(self.rng.pick(leaders.len().max(1))) {
-            self.ask_for_command(*leader);
+        if let Some(leader) = self.some_leader(GroupId::META) {
+            self.ask_for_command(leader);
         }
         let at = self.cluster.now + self.rng.between(20 * MILLISECOND, SECOND);
         self.agenda.plan(at, Act::Propose);

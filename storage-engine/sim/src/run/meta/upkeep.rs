@@ -74,7 +74,7 @@ impl ScenarioRun<'_> {
         }
         let leaders: Vec<usize> = self.cluster.claimants(META);
         if let Some(leader) = leaders.get(upkeep.rng.pick(leaders.len().max(1))) {
-            self.write_state(&mut upkeep, *leader);
+            self.write_test_state(&mut upkeep, *leader);
             upkeep.replacement = match upkeep.replacement.take() {
                 Some(replacement) => self.replace_meta_member(replacement, *leader),
                 None => self.draw_meta_replacement(&mut upkeep),
@@ -85,7 +85,7 @@ impl ScenarioRun<'_> {
         self.meta.upkeep = Some(upkeep);
     }
 
-    fn write_state(&mut self, upkeep: &mut Upkeep, leader: usize) {
+    fn write_test_state(&mut self, upkeep: &mut Upkeep, leader: usize) {
         if let Some(part) = upkeep.parts.pop_front() {
             self.cluster.start_command(
                 leader,
@@ -102,7 +102,7 @@ impl ScenarioRun<'_> {
 
     /// Now and then a node that never had a replica takes the place of a member.
     fn draw_meta_replacement(&self, upkeep: &mut Upkeep) -> Option<Replacement> {
-        let node: usize = (0..self.scenario.nodes).find(|node| !self.meta.stores.contains_key(node))?;
+        let node: usize = (0..self.nodes()).find(|node| !self.meta.stores.contains_key(node))?;
         let present: &GroupSpec = self
             .meta
             .spec

@@ -1,0 +1,145 @@
+//! What may keep a volume from serving, or its work from ending. The cores and their ledgers are asked, not what the run has planned.
+//!
+//! A lack of space excuses a volume only if a replica's status names it, because the status is all that a person has to go by.
+
+use cairn_api::ids::GroupId;
+use cairn_core::event::{Base, GroupStatus, Member, SpaceStatus};
+use cairn_core::membership::Membership;
+
+use super::ScenarioRun;
+use crate::scenario::Fate;
+
+/// A disk with fewer free blocks may refuse an entry: each writer has only a share of what is left beyond a margin.
+const FULL_WITHIN_BLOCKS: u64 = 3072;
+
+/// What has been admitted, and must end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Work {
+    Revert,
+    Restore,
+    Flatten,
+    Snapshot,
+    Expansion,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Obstacle {
+    NoQuorum,
+    /// A stranded node still leads with the witness. The healed data replica cannot reach it, and cannot replace it.
+    LedThroughWitness,
+    /// A replica that the quorum needs has fallen behind, and its disk cannot hold the volume.
+    ReplicaDoesNotFit,
+    /// A data replica is missing, and the witness has no space for what it misses.
+    WitnessFull,
+    /// A revert, a restore or a flattening has filled a disk.
+    DiskFull,
+}
+
+impl ScenarioRun<'_> {
+    /// Whether most of these voters have healed.
+    pub(super) fn is_quorum(&self, voters: &[Member]) -> bool {
+        let healed = voters
+            .iter()
+            .filter(|voter| self.is_healed(self.cluster.number_of(voter.disk)));
+        2 * healed.count() > voters.len()
+    }
+
+    /// The newest members of a group that one of these nodes has applied.
+    fn newest_members(&self, group: GroupId, nodes: &[usize]) -> Option<&Membership> {
+        let cores = nodes.iter().filter_map(|node| self.cluster.nodes[*node].core.as_ref());
+        cores
+            .filter_map(|core| core.membership(group))
+            .max_by_key(|members| members.revision)
+    }
+
+    /// The healed nodes that have the replicas of these members.
+    fn holders(&self, group: GroupId, members: &[Member]) -> Vec<usize> {
+        let holder = |member: &Member| {
+            let node: usize = Some(self.cluster.number_of(member.disk)).filter(|node| self.is_healed(*node))?;
+            (self.cluster.nodes[node].core.as_ref()?.replica(group)?.replica() == member.replica).then_some(node)
+        };
+        members.iter().filter_map(holder).collect()
+    }
+
+    /// Whether the healed nodes are a quorum of the voters that they know, and of the newest that anybody knows.
+    pub(super) fn has_quorum(&self, volume: usize) -> bool {
+        let group: GroupId = self.group_of(volume);
+        let known = [self.healed(), self.present()].map(|nodes| self.newest_members(group, &nodes));
+        known.iter().all(|members| {
+            members.is_some_and(|members| 2 * self.holders(group, &members.voters).len() > members.voters.len())
+        })
+    }
+
+    pub(super) fn work(&self, volume: usize) -> Option<Work> {
+        let (own, group) = (&self.volumes[volume], self.group_of(volume));
+        let leader = self
+            .cluster
+            .claimants(group)
+            .into_iter()
+            .find(|node| self.is_healed(*node));
+        let replica = leader.and_then(|leader| self.cluster.nodes[leader].running_core().replica(group));
+        let work: [(Work, bool); 5] = [
+            (
+                Work::Revert,
+                replica.is_some_and(|replica| replica.holder().revert().is_some()),
+            ),
+            (Work::Restore, own.restore.is_some()),
+            (
+                Work::Flatten,
+                self.maps(volume).all(|map| map.base().is_some() || map.is_witness()),
+            ),
+            (
+                Work::Snapshot,
+                own.snapshots.wanted.is_some() || own.snapshots.points.revert.is_some(),
+            ),
+            (Work::Expansion, own.is_growing),
+        ];
+        work.into_iter().find_map(|(work, is_open)| is_open.then_some(work))
+    }
+
+    pub(super) fn obstacle(&mut self, volume: usize) -> Option<Obstacle> {
+        let group: GroupId = self.group_of(volume);
+        if !self.has_quorum(volume) {
+            return Some(Obstacle::NoQuorum);
+        }
+        let members: Membership = self.newest_members(group, &self.healed())?.clone();
+        let is_led_elsewhere: bool = self.cluster.leader(group).is_some_and(|leader| !self.is_healed(leader));
+        if members.has_voting_witness() && is_led_elsewhere && self.scenario.fate == Fate::Unchanged {
+            return Some(Obstacle::LedThroughWitness);
+        }
+        let voters: Vec<usize> = self.holders(group, &members.voters);
+        let states: Vec<GroupStatus> = voters.iter().map(|node| self.cluster.status(*node, group)).collect();
+        let short: usize = self.cluster.short_of_room(&voters, group).len();
+        if 2 * (voters.len() - short) <= members.voters.len() && states.iter().any(|state| state.lacking_blocks > 0) {
+            return Some(Obstacle::ReplicaDoesNotFit);
+        }
+        let work: Option<Work> = self.work(volume);
+        for (node, state) in voters.iter().zip(&states) {
+            let space: SpaceStatus = self.cluster.space_of(*node);
+            let is_full: bool =
+                space.used_blocks() + space.transfer_blocks + FULL_WITHIN_BLOCKS > space.capacity_blocks;
+            let is_witness: bool = state.mirrored.is_some();
+            let waits: bool = states.iter().any(|state| state.is_witness_full) && !self.volumes[volume].plan.goes_alone;
+            // Copying in the background leaves most of a witness to the clients.
+            let yields: bool = matches!(work, Some(Work::Restore | Work::Flatten))
+                && voters.len() < members.voters.len()
+                && self.scenario.has_small_disks();
+            if is_witness && (waits && is_full || yields) {
+                return Some(Obstacle::WitnessFull);
+            }
+            let is_named: bool = match work {
+                Some(Work::Revert) => states.iter().any(|state| state.history.obstacle.is_some()),
+                work => matches!(work, Some(Work::Restore | Work::Flatten)),
+            };
+            if is_full && is_named && !is_witness {
+                return Some(Obstacle::DiskFull);
+            }
+        }
+        // A clone reads through its source.
+        let base: Option<Base> = self.volumes[volume]
+            .created
+            .base
+            .filter(|_| work == Some(Work::Flatten));
+        self.obstacle(self.volume_of(base?.group)?)
+    }
+}
