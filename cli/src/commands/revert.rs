@@ -6,10 +6,11 @@ use cairn_api::history::{Point, UNDO_PREFIX};
 use cairn_api::holder::AttachedTo;
 use cairn_api::notes::{ROLLOUT, Rollout};
 use cairn_api::spec::VolumeSpec;
+use cairn_api::status::MemberRole;
 use cairn_api::units::ByteSize;
 use cairn_backup::{parse_instant, time_text};
 use cairn_client::{Pauses, revert};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::creation;
 use super::volume::{request_volume, wait_until_ready};
@@ -22,14 +23,11 @@ use crate::progress::Waiting;
 use crate::views::{PointListView, PointView, RevertView, View as _};
 
 pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliError> {
-    // The steps of a revert have a timeout each, and the command has one for all.
-    let deadline: Instant = Instant::now() + context.engines.timeout();
     let (name, Some(to)): (&str, &Option<String>) = (&args.name, &args.to) else {
-        return cancel(context, &args.name, deadline).await;
+        return cancel(context, &args.name).await;
     };
     let unix_s: Option<u64> = moments::relative(to).or_else(|| parse_instant(to).ok());
-    let planning = revert::plan(&context.engines, name, to, unix_s);
-    let plan: RevertPlan = until(context, deadline, "the revert was not planned", planning).await?;
+    let plan: RevertPlan = revert::plan(&context.engines, name, to, unix_s).await?;
     match args.preview.as_deref() {
         Some("") => return preview(context, args, &plan, &format!("{name}-preview")).await,
         Some(new) => return preview(context, args, &plan, new).await,
@@ -64,30 +62,44 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
     } else {
         remark(&planned.table());
     }
-    let beginning = revert::begin(&context.engines, name, &plan, &undo);
-    let progress: RevertProgress = until(context, deadline, "the revert was not confirmed", beginning)
+    let progress: RevertProgress = revert::begin(&context.engines, name, &plan, &undo)
         .await
         .map_err(|error| match error.kind {
             Kind::Unavailable | Kind::Failed => unfinished(error, "may have begun", name, &plan.to, &undo),
             _ => error,
         })?;
-    let following = follow(context, name, &undo, progress);
-    until(context, deadline, "the revert has not ended", following)
+    follow(context, name, &undo, progress)
         .await
         .map_err(|error| unfinished(error, "has begun", name, &plan.to, &undo))?;
-    _ = timeout_at(deadline, warn_of_losses(context, name)).await;
+    warn_of_losses(&context.renewed(), name).await;
     context.output.show(&RevertView::new(name, &plan, Some(undo)))
 }
 
-/// Runs a step of the command, and fails with `what` has not happened if the deadline passes first.
-async fn until<T>(
-    context: &Context,
-    deadline: Instant,
-    what: &str,
-    step: impl Future<Output = Result<T, CliError>>,
-) -> Result<T, CliError> {
-    let late = |_| Err(context.engines.too_late(what, "", "allow more time with --timeout"));
-    timeout_at(deadline, Box::pin(step)).await.unwrap_or_else(late)
+/// How far a revert has come, and since when. One that advances may take any time, so the timeout counts from there.
+struct Advance {
+    bytes: u64,
+    since: Instant,
+}
+
+impl Advance {
+    fn start() -> Self {
+        Self {
+            bytes: 0,
+            since: Instant::now(),
+        }
+    }
+
+    /// Fails if the revert has stood at this offset for the whole timeout.
+    fn check(&mut self, context: &Context, bytes: u64, obstacle: &str) -> Result<(), CliError> {
+        // A new leader begins again at 0, and a volume without a leader reports that too.
+        if bytes > 0 && bytes != self.bytes {
+            *self = Self { bytes, ..Self::start() };
+        }
+        match self.since.elapsed() < context.engines.timeout() {
+            true => Ok(()),
+            false => Err(context.engines.too_late("no progress", obstacle, "")),
+        }
+    }
 }
 
 /// Adds to an error that the volume may have changed, so that neither a person nor a script takes it for a refusal.
@@ -99,7 +111,7 @@ fn unfinished(error: CliError, state: &str, name: &str, to: &str, undo: &str) ->
     let remedy: String = match kind {
         Kind::Conflict => format!("`cairn volume show {name}` says whether it is still being reverted"),
         _ => format!(
-            "wait for it with `cairn volume revert {name} --to {to} --undo-snapshot {undo} --timeout 60m`, or take it back \
+            "wait for it with `cairn volume revert {name} --to {to} --undo-snapshot {undo}`, or take it back \
              with `cairn volume revert {name} --cancel`"
         ),
     };
@@ -136,7 +148,9 @@ async fn warn_of_losses(context: &Context, name: &str) {
 async fn follow(context: &Context, name: &str, undo: &str, mut progress: RevertProgress) -> Result<(), CliError> {
     let (waiting, mut pauses, mut reported): (Waiting, Pauses, Vec<String>) =
         (Waiting::start(), Pauses::start(), vec![String::new()]);
+    let mut advance: Advance = Advance::start();
     while !progress.done {
+        advance.check(context, progress.reverted_bytes, &progress.obstacle)?;
         if !reported.contains(&progress.obstacle) {
             remark(&format!(
                 "The revert waits: {}. `cairn volume revert {name} --cancel` takes it back.",
@@ -231,7 +245,7 @@ async fn is_last_cancelled(context: &Context, name: &str, doing: &str) -> Result
     Ok(progress.is_err_and(|error| error.kind == Kind::Conflict))
 }
 
-async fn cancel(context: &Context, name: &str, deadline: Instant) -> Result<(), CliError> {
+async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
     let volume: control::Volume = context.volume(name).await?;
     if let Some(record) = volume
         .reservation()
@@ -253,23 +267,25 @@ async fn cancel(context: &Context, name: &str, deadline: Instant) -> Result<(), 
         }
     }
     remark("The revert is cancelled. Restoring the content that it began with.");
-    let restored = async {
-        let mut pauses = Pauses::start();
-        loop {
-            let volume: control::Volume = context.volume(name).await?;
-            if !volume.leader.is_empty() && volume.attachment() != AttachedTo::Revert {
-                return context.show_volume(&volume).await;
-            }
-            pauses.next().await;
+    let (mut pauses, mut advance): (Pauses, Advance) = (Pauses::start(), Advance::start());
+    loop {
+        let volume: control::Volume = context.renewed().volume(name).await?;
+        if !volume.leader.is_empty() && volume.attachment() != AttachedTo::Revert {
+            return context.renewed().show_volume(&volume).await;
         }
-    };
-    until(context, deadline, "the earlier content was not restored", restored)
-        .await
-        .map_err(|error| {
+        let leader: Option<&control::ReplicaStatus> = volume
+            .replicas
+            .iter()
+            .flat_map(|own| &own.status)
+            .find(|own| own.role == MemberRole::Leader);
+        let (bytes, obstacle): (u64, &str) = leader.map_or((0, ""), |own| (own.reverted_bytes, &own.revert_obstacle));
+        advance.check(context, bytes, obstacle).map_err(|error| {
             error.with_remedy(format!(
                 "the cancellation goes on: `cairn volume show {name}` says when it has ended"
             ))
-        })
+        })?;
+        pauses.next().await;
+    }
 }
 
 pub(crate) async fn points(context: &Context, name: &str) -> Result<(), CliError> {

@@ -27,7 +27,7 @@ fn revert(cluster: &Cluster, round: u32) -> Result<f64> {
         cluster.json(&["volume", "detach", "reverted"])
     })?;
     let begun: Instant = Instant::now();
-    let done: Value = cluster.json(&["volume", "revert", "reverted", "--to", snapshot, "--timeout", "60m"])?;
+    let done: Value = cluster.json(&["volume", "revert", "reverted", "--to", snapshot])?;
     ensure!(done["write_bytes"] == SCATTERED * 4096, "{done}");
     Ok(begun.elapsed().as_secs_f64() / client_s)
 }
