@@ -338,12 +338,12 @@ impl Group {
         }
     }
 
-    /// Rewrites a follower's old uncommitted entries if they block truncation of the disk's log. A leader need not: it
-    /// soon commits them, or loses leadership.
+    /// Rewrites old uncommitted entries if they block truncation of the disk's log. A leader waits first, because it
+    /// usually commits them soon. But it stays leader for good beside a follower that answers and has no space.
     pub(super) fn tick_uncommitted(&mut self, context: &mut DiskContext) {
         self.watch_tail(context);
         if self.uncommitted.may_begin(context.now)
-            && !self.is_leader()
+            && (!self.is_leader() || self.uncommitted.has_waited(context, 1))
             && !self.catch_up.is_installing()
             && self.persistence.is_idle()
         {

@@ -1,9 +1,9 @@
 //! Rewrites long-uncommitted entries at the end of the disk's log, so that they do not block its truncation.
 //!
-//! A replica that has lost its leader must keep its last entries indefinitely: it may have acknowledged them, and a quorum may depend
+//! A replica without a quorum must keep its last entries indefinitely: it may have acknowledged them, and a quorum may depend
 //! on them. Until they are committed or replaced, recovery must find them, so the disk's log cannot be truncated past them. All volumes
 //! on the disk share that log. Their garbage in it cannot be collected, and the disk would fill up although little on it is live. So
-//! when the log has grown far past such entries, a replica that is not the leader reads them back and appends them again, unchanged.
+//! when the log has grown far past such entries, the replica reads them back and appends them again, unchanged.
 //! The log can then be truncated up to the copies.
 //!
 //! # Why nothing is lost
@@ -152,7 +152,8 @@ impl Uncommitted {
         context.ledger.tails.replace(&mut self.tail, new);
     }
 
-    fn has_waited(&self, context: &DiskContext, timeouts: u32) -> bool {
+    /// Whether entries have waited for so many election timeouts without any commit.
+    pub(super) fn has_waited(&self, context: &DiskContext, timeouts: u32) -> bool {
         let wait: Duration = context.config.timing.election_timeout() * timeouts;
         self.waiting.is_some_and(|(_, since)| context.now.since(since) >= wait)
     }
