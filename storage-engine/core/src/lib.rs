@@ -25,7 +25,6 @@ mod recovery;
 mod ring;
 pub mod time;
 
-pub use capacity::capacity_blocks;
 pub use disk::base::BASES_MAX;
 pub use disk::latency::STALLED_AFTER;
 pub use disk::links::congestion::Arrivals;

@@ -331,7 +331,7 @@ impl<'a, M: Machine> EventLoop<'a, M> {
                     self.streams.close_group(&mut self.context, group, keeps_snapshots);
                 }
                 Request::Decrypted { device, tag, result } => {
-                    self.streams.reply(&mut self.context, device, tag, result)
+                    self.streams.reply(&mut self.context, device, tag, result);
                 }
                 Request::Discarded(io) => self.context.events.push(Event::Written { io, result: Ok(()) }),
                 Request::Stop => {

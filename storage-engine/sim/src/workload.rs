@@ -118,6 +118,8 @@ pub struct Workload {
     rng: Rng,
     clients_last: u64,
     pub finished: u64,
+    /// The most that one client has had in flight when it sent a write.
+    pub writing_bytes_max: usize,
     /// When the last write was acknowledged.
     pub last_acknowledged: u64,
     /// Requests that ended with an error that the faults explain.
@@ -144,6 +146,7 @@ impl Workload {
             rng: Rng::new(seed ^ 0x574F_524B),
             clients_last: 0,
             finished: 0,
+            writing_bytes_max: 0,
             last_acknowledged: 0,
             refusals: 0,
         }
@@ -304,7 +307,8 @@ impl Workload {
     fn finish(&mut self, cluster: &Cluster, index: usize, request: Request, result: Result<BlockReply, BlockError>) {
         let now = cluster.now;
         let number = self.clients[index].number;
-        let meets_revert: bool = self.is_reverted && matches!(&result, Err(BlockError::Io(why)) if why == "the volume is being reverted");
+        let meets_revert: bool =
+            self.is_reverted && matches!(&result, Err(BlockError::Io(why)) if why == "the volume is being reverted");
         let may_fail: bool = meets_revert || self.may_fail(cluster, &request.sectors);
         self.finished += 1;
         match (request.kind, result) {
@@ -452,6 +456,12 @@ impl Workload {
         let op = self.history.begin_write(cluster.now, writer, sectors.clone(), stamp);
         let request = ops::write(sectors.start * SECTOR as u64, data);
         self.submit(cluster, index, request, Kind::Write(op), sectors, stamp);
+        let sectors: usize = self.clients[index]
+            .requests
+            .iter()
+            .map(|request| request.sectors.clone().count())
+            .sum();
+        self.writing_bytes_max = self.writing_bytes_max.max(sectors * SECTOR);
         true
     }
 

@@ -13,13 +13,10 @@ use super::needs::Need;
 use crate::sim;
 use crate::tools::{BENCH, KUBE, LIFECYCLE, PROTO, RELEASE, TIDY};
 
-/// Seeds 1 to 320 decide a landing: the first 40 in the first stage. There is no time limit, so that every machine comes to the same
-/// verdict. Fresh seeds are for `cargo xtask sim`.
-const FIRST_SEEDS: &[&str] = &["--seeds", "40"];
-const OTHER_SEEDS: &[&str] = &["--start", "41", "--seeds", "280", "--also", SEEDS_KEPT];
-/// Later ones that failed once.
-const SEEDS_KEPT: &str =
-    "456,853,50215,3004089,7000054,8000967,9000463,11000427,47100196,47100390,272000108,273000669,274001588";
+/// Seeds 1 to 320 and the kept scenarios decide a landing: the first 30 in the first stage. There is no time limit, so that every
+/// machine comes to the same verdict. Fresh seeds are for `cargo xtask sim`.
+const FIRST_SEEDS: &[&str] = &["--seeds", "30"];
+const OTHER_SEEDS: &[&str] = &["--start", "31", "--seeds", "290", "--kept"];
 
 /// A sleeping volume, a waking one and one that has woken, each followed by a random sequence.
 const LIFECYCLE_SEEDS: &[&str] = &[
@@ -61,7 +58,7 @@ pub(super) const CHECKS: &[Check] = &[
     check(First, Part::Unit, "unit and property tests", Unit(1300)).needs(&[Need::Clients]).quick(),
     suite(First, Part::BadInput, "bad input", "bad_input", 33),
     suite(First, Part::Clients, "real NBD clients", "nbd_clients", 41),
-    deterministic(First, Part::Sim, "simulation, 40 seeds", Program(sim::PROGRAM, FIRST_SEEDS)),
+    deterministic(First, Part::Sim, "simulation, 30 seeds", Program(sim::PROGRAM, FIRST_SEEDS)),
 
     check(Rest, Part::Clippy, "clippy", Command(commands::clippy)).quick(),
     check(Rest, Part::Generated, "generated protocols", Command(commands::generated)).starts(&[PROTO]).quick(),
@@ -71,16 +68,8 @@ pub(super) const CHECKS: &[Check] = &[
     check(Rest, Part::Deny, "bans, licences, sources", Command(commands::deny)).needs(&[Need::Deny]),
     check(Rest, Part::Deny, "advisories", Command(commands::advisories)).needs(&[Need::Deny]),
     deterministic(Rest, Part::Sim, "simulation, the other seeds", Simulator(OTHER_SEEDS)),
-    deterministic(Rest, Part::Sim, "simulation of aged, nearly full disks", Simulator(&["--aged", "--seeds", "40"])),
-    deterministic(Rest, Part::Sim, "simulation of reverts", Simulator(&["--reverts", "--seeds", "30", "--also", "27010600347,27010600576,27010601231,27010601776"])),
-    deterministic(Rest, Part::Sim, "simulation of lost blocks", Simulator(&["--lost", "--seeds", "44", "--also", "100361,200109,200256,200389,201054,501384"])),
-    deterministic(Rest, Part::Sim, "simulation of idle volumes", Simulator(&["--idle", "--seeds", "100", "--also", "27010601601"])),
-    deterministic(Rest, Part::Sim, "simulation of capped links and disks", Simulator(&["--capped", "--seeds", "27", "--also", "71089,27010600121,27010600778"])),
-    deterministic(Rest, Part::Sim, "simulation of witnesses", Simulator(&["--witness", "--seeds", "161", "--also", "243,260,265,295,378,500,1069,1188,1460,2020,2660,5268,7556,27020064,27020284,27021079,27050212,27051037,27051149,27051537,27052305,27052340,27053556,27063364,27063428"])),
     deterministic(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 360)),
-    deterministic(Rest, Part::Sim, "simulation of the control plane", Simulator(&["--control-plane", "--seeds", "100"])),
     deterministic(Rest, Part::Mutants, "seeded faults are caught", Simulator(&["--mutants", "--known"])),
-    deterministic(Rest, Part::Mutants, "those of the control plane, too", Simulator(&["--mutants", "--known", "--control-plane"])),
     deterministic(Rest, Part::Cost, "the budget of instructions", Program(BENCH, &["cost"])).needs(&[Need::Valgrind]).starts(&["cairn-cost"]),
     suite(Rest, Part::Chaos, "every fault at random, three rounds", "chaos", 1).load(Slots(3)).reads(&[]),
     suite(Rest, Part::Kernel, "volumes of pods, by the kernel's drivers", "kernel", 7)

@@ -61,6 +61,8 @@ impl Invariants {
                 }
             }
             PeerMessage::CatchUpOffer(offer) => {
+                let key: (GroupId, ReplicaId, LogIndex) = (offer.group, offer.to, offer.state.index);
+                *self.partial_offers.entry(key).or_insert(true) &= offer.mirrored.is_some();
                 let claim: Claim = Claim {
                     vote: Some(offer.from),
                     entry: Some((offer.state.index, Some(offer.state.term))),

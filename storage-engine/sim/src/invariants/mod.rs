@@ -9,6 +9,7 @@
 //! | Replicas that have applied the same index have the same state. | [`history`] |
 //! | No message claims a term, a vote, an entry or a commit that the media lack. | [`claims`] |
 //! | What a witness no longer stores is on the media of both data voters. | [`history`] |
+//! | A replica discards its state only for one that a data replica has offered. | here |
 //! | A replica restarts with all that its media had. | [`media`] |
 //!
 //! What is on a replica's media is not asked of its core. It is derived from the frames that the disk has completed.
@@ -58,6 +59,8 @@ pub(crate) struct Invariants {
     founders: BTreeMap<(GroupId, ReplicaId), ReplicaId>,
     branches: BTreeMap<(GroupId, ReplicaId), Branch>,
     salvages: usize,
+    /// The states that were offered to each replica, and whether only witnesses offered them.
+    partial_offers: BTreeMap<(GroupId, ReplicaId, LogIndex), bool>,
     /// A test makes replicas differ, so they share no history.
     may_differ: bool,
 }
@@ -70,6 +73,7 @@ impl Invariants {
             founders: BTreeMap::new(),
             branches: BTreeMap::new(),
             salvages: 0,
+            partial_offers: BTreeMap::new(),
             may_differ,
         }
     }
@@ -95,7 +99,17 @@ impl Invariants {
         let mut campaigns: Vec<GroupId> = Vec::new();
         for record in &records {
             let group: GroupId = record.group();
-            if let FrameRecord::GroupCreated { members, replica, .. } = record {
+            if let FrameRecord::GroupCreated {
+                members,
+                replica,
+                index,
+                ..
+            } = record
+            {
+                assert!(
+                    self.partial_offers.get(&(group, *replica, *index)) != Some(&true),
+                    "[durable] replica {replica} of group {group} discards its state for a witness's offer"
+                );
                 self.founders.insert((group, *replica), members[0].replica);
             }
             let Some(writer) = self.media[number].note_submitted(record) else {

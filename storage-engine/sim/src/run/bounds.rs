@@ -43,8 +43,10 @@ impl ScenarioRun<'_> {
         let cluster = &self.cluster;
         let planned = cluster.agenda_length();
         assert!(planned <= AGENDA_MAX, "[bounds] {planned} things are planned");
+        // A gateway queues what its clients write.
+        let asked: usize = self.volumes.iter().map(|own| own.load.writing_bytes_max).sum();
         for number in 0..cluster.nodes.len() {
-            check_node(cluster, number, self.scenario.link_bytes_max);
+            check_node(cluster, number, self.scenario.link_bytes_max + asked);
         }
     }
 }

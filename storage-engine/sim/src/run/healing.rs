@@ -90,7 +90,9 @@ impl ScenarioRun<'_> {
                 self.lost.insert(node);
             }
             Fate::Isolated(direction) => self.partition(&[node], direction, FOR_GOOD),
-            Fate::PoweredOff | Fate::Paused | Fate::Emptied { .. } => self.partition(&[node], Direction::Both, FOR_GOOD),
+            Fate::PoweredOff | Fate::Paused | Fate::Emptied { .. } => {
+                self.partition(&[node], Direction::Both, FOR_GOOD)
+            }
         }
     }
 

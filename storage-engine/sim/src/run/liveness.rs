@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cairn_api::block::BlockError;
 use cairn_core::event::{GroupStatus, SpaceStatus};
+use cairn_format::entry::ENTRY_BLOCKS_MAX;
 
 use super::ScenarioRun;
 use super::volume::Pace;
@@ -133,7 +134,10 @@ impl ScenarioRun<'_> {
                 .unwrap();
             let paced: Option<u64> = (bytes.min(self.cluster.setup.disk_bytes) * SECOND)
                 .checked_div(self.cluster.setup.limits.catch_up_rate);
-            let (now, limit): (u64, u64) = (self.cluster.now, self.scaled(SERVES_WITHIN) + paced.unwrap_or(0) + u64::from(!self.corrupted.is_empty()) * COPY_AWAITED);
+            let (now, limit): (u64, u64) = (
+                self.cluster.now,
+                self.scaled(SERVES_WITHIN) + paced.unwrap_or(0) + u64::from(!self.corrupted.is_empty()) * COPY_AWAITED,
+            );
             for Probe {
                 volume, node, ranges, ..
             } in probes.extract_if(.., |probe| now > probe.since + limit)
@@ -219,11 +223,11 @@ impl ScenarioRun<'_> {
         true
     }
 
-    /// A replica that a quorum needs may overdraw by 1/32. A transfer pauses only once it is beyond that, and must then give its surplus back.
+    /// A replica that a quorum needs may overdraw by 1/32 and an entry. A transfer pauses only once it is beyond that, and must then give its surplus back.
     fn check_capacity(&mut self, node: usize) {
         let fits = |run: &mut Self| {
             let space: SpaceStatus = run.cluster.nodes[node].space.unwrap_or_default();
-            space.used_blocks() <= space.capacity_blocks + space.capacity_blocks / 32
+            space.used_blocks() <= space.capacity_blocks + space.capacity_blocks / 32 + u64::from(ENTRY_BLOCKS_MAX)
         };
         assert!(
             self.run_until(SERVES_WITHIN, fits),

@@ -159,6 +159,8 @@ impl ScenarioRun<'_> {
                 self.read_and_repair(volume, &nodes);
                 self.await_lists(group, &nodes, true);
             }
+            self.corrupted.clear();
+            self.become_whole();
         }
         if self.scenario.corrupts_structures {
             self.corrupt_structures();

@@ -3,7 +3,7 @@
 //! A lack of space excuses a volume only if a replica's status names it, because the status is all that a person has to go by.
 
 use cairn_api::ids::GroupId;
-use cairn_core::event::{Base, GroupStatus, Member, SpaceStatus};
+use cairn_core::event::{Base, GroupStatus, Member, Role, SpaceStatus};
 use cairn_core::membership::Membership;
 
 use super::ScenarioRun;
@@ -72,12 +72,13 @@ impl ScenarioRun<'_> {
 
     pub(super) fn work(&self, volume: usize) -> Option<Work> {
         let (own, group) = (&self.volumes[volume], self.group_of(volume));
-        let leader = self
-            .cluster
-            .claimants(group)
+        let cores = self
+            .healed()
             .into_iter()
-            .find(|node| self.is_healed(*node));
-        let replica = leader.and_then(|leader| self.cluster.nodes[leader].running_core().replica(group));
+            .filter_map(|node| self.cluster.nodes[node].core.as_ref());
+        let replica = cores
+            .filter_map(|core| core.replica(group))
+            .max_by_key(|replica| replica.applied());
         let work: [(Work, bool); 5] = [
             (
                 Work::Revert,
@@ -103,14 +104,42 @@ impl ScenarioRun<'_> {
             return Some(Obstacle::NoQuorum);
         }
         let members: Membership = self.newest_members(group, &self.healed())?.clone();
-        let is_led_elsewhere: bool = self.cluster.leader(group).is_some_and(|leader| !self.is_healed(leader));
-        if members.has_voting_witness() && is_led_elsewhere && self.scenario.fate == Fate::Unchanged {
+        let leader: Option<usize> = self.cluster.leader(group);
+        let stranded: Option<usize> =
+            leader.filter(|leader| !self.is_healed(*leader) && self.scenario.fate == Fate::Unchanged);
+        if members.has_voting_witness() && stranded.is_some() {
             return Some(Obstacle::LedThroughWitness);
         }
-        let voters: Vec<usize> = self.holders(group, &members.voters);
+        let mut voters: Vec<usize> = self.holders(group, &members.voters);
+        // A stranded node that has no fault goes on as a voter.
+        let others = members.voters.iter().map(|voter| self.cluster.number_of(voter.disk));
+        let takes_part = |node: &usize| {
+            let own = &self.cluster.nodes[*node];
+            let is_led: bool = own.leaders.get(&group).is_some_and(|(leader, _)| leader.is_some());
+            self.scenario.fate == Fate::Unchanged
+                && !self.is_healed(*node)
+                && is_led
+                && own.paused_until <= self.cluster.now
+        };
+        let healed: usize = voters.len();
+        voters.extend(others.filter(takes_part));
         let states: Vec<GroupStatus> = voters.iter().map(|node| self.cluster.status(*node, group)).collect();
-        let short: usize = self.cluster.short_of_room(&voters, group).len();
-        if 2 * (voters.len() - short) <= members.voters.len() && states.iter().any(|state| state.lacking_blocks > 0) {
+        let mut short: Vec<usize> = self.cluster.short_of_room(&voters[..healed], group);
+        // Nothing is discarded for a witness, so both versions must fit.
+        if states
+            .iter()
+            .any(|state| state.mirrored.is_some() && state.role == Role::Leader)
+        {
+            short.extend(
+                voters
+                    .iter()
+                    .zip(&states)
+                    .filter(|(_, state)| state.lacking_blocks > 0)
+                    .map(|(node, _)| node),
+            );
+        }
+        let fitting: usize = voters[..healed].iter().filter(|node| !short.contains(node)).count();
+        if 2 * fitting <= members.voters.len() && states.iter().any(|state| state.lacking_blocks > 0) {
             return Some(Obstacle::ReplicaDoesNotFit);
         }
         let work: Option<Work> = self.work(volume);
@@ -122,7 +151,7 @@ impl ScenarioRun<'_> {
             let waits: bool = states.iter().any(|state| state.is_witness_full) && !self.volumes[volume].plan.goes_alone;
             // Copying in the background leaves most of a witness to the clients.
             let yields: bool = matches!(work, Some(Work::Restore | Work::Flatten))
-                && voters.len() < members.voters.len()
+                && healed < members.voters.len()
                 && self.scenario.has_small_disks();
             if is_witness && (waits && is_full || yields) {
                 return Some(Obstacle::WitnessFull);

@@ -69,7 +69,7 @@ impl ScenarioRun<'_> {
     /// Opens the volume where the user wants it, now or when that node serves.
     pub(super) fn reopen(&mut self, volume: usize, slot: usize) {
         let own = &self.volumes[volume];
-        if own.pace == Pace::Over || own.slots[slot].device.is_some() {
+        if own.pace == Pace::Over || own.slots.get(slot).is_none_or(|slot| slot.device.is_some()) {
             return;
         }
         if self.lost.contains(&own.slots[slot].node) || self.stranded.contains(&own.slots[slot].node) {
@@ -100,8 +100,8 @@ impl ScenarioRun<'_> {
     pub(super) fn submit(&mut self, volume: usize, slot: usize, opening: u64) {
         let is_in_use: bool = self.is_in_use(volume);
         let own = &mut self.volumes[volume];
-        let is_void = own.pace == Pace::Over || own.slots[slot].opening != opening;
-        let Some(device) = own.slots[slot].device.filter(|_| !is_void) else {
+        let is_current = |slot: &&Slot| own.pace != Pace::Over && slot.opening == opening;
+        let Some(device) = own.slots.get(slot).filter(is_current).and_then(|slot| slot.device) else {
             return;
         };
         let Some(index) = own.index_of(device) else { return };

@@ -112,7 +112,7 @@ impl Scenario {
         (self.disk_mib, self.segment_mib) = pick(rng, &[(48, 2), (48, 2), (64, 2), (64, 2), (96, 2), (80, 4)]);
         let geometry: Geometry = Geometry::for_device(self.disk_mib << 20, self.segment_mib << 20).unwrap();
         let percent: u64 = pick(rng, if is_full { &[85, 95, 100] } else { &[55, 65, 75] });
-        let filled: u64 = cairn_core::capacity_blocks(&geometry) * percent / 100;
+        let filled: u64 = cairn_core::capacity::capacity_blocks(&geometry) * percent / 100;
         for node in 0..self.nodes {
             let ballast = VolumePlan {
                 members: vec![node],

@@ -1,8 +1,9 @@
 //! The fixtures that many tests begin with: a cluster with one volume, and a device or a workload on it.
 
+use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_core::event::{DeviceId, GroupSpec};
-use cairn_sim::cluster::{Cluster, Setup};
+use cairn_sim::cluster::{Cluster, Setup, ops};
 use cairn_sim::workload::Workload;
 
 pub const VOLUME: GroupId = GroupId(2);
@@ -32,4 +33,19 @@ pub fn with_load(setup: Setup, blocks: u64, replicas: usize) -> (Cluster, Worklo
 pub fn leader_and_follower(cluster: &Cluster) -> (usize, usize) {
     let leader = cluster.leader(VOLUME).unwrap();
     (leader, (1..3).find(|node| *node != leader).unwrap())
+}
+
+/// Fills a node's disk with another volume, until at most so many blocks of its capacity are left.
+pub fn leave_room(cluster: &mut Cluster, ballast: GroupId, node: usize, blocks: u64) {
+    let spec = cluster.create_group_on(ballast, 1 << 16, &[node]);
+    let (space, device) = (cluster.space_of(node), cluster.open(node, &spec));
+    let data = Bytes::from(vec![0xBA; 64 << 10]);
+    for step in 0..(space.capacity_blocks - space.used_blocks() - blocks).div_ceil(16) {
+        if cluster
+            .call(node, device, ops::write(step << 16, data.clone()))
+            .is_err()
+        {
+            break;
+        }
+    }
 }

@@ -8,9 +8,8 @@ use cairn_core::event::{Command, DeviceId, GroupSpec, GroupStatus, MemberChange,
 use cairn_format::member::Salvage;
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, Setup, commands, ops};
-use cairn_sim::witness::leave_room;
 
-use crate::common::VOLUME;
+use crate::common::{VOLUME, leave_room};
 
 const LEADER: usize = 0;
 const RETURNING: usize = 1;

@@ -6,9 +6,8 @@ use cairn_api::block::{BlockOp, BlockReply, Tag};
 use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_core::event::{Command, DeviceId, GroupSpec, MemberChange, MemberKind};
 use cairn_sim::cluster::{Cluster, Setup};
-use cairn_sim::witness::leave_room;
 
-use crate::common::VOLUME;
+use crate::common::{VOLUME, leave_room};
 use crate::members::newcomer;
 
 const WITNESS: usize = 2;

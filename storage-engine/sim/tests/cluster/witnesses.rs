@@ -9,9 +9,8 @@ use cairn_core::event::{
     Base, CHUNK_BLOCKS, Command, CommandReply, DeviceId, GroupSpec, HistoryStep, MemberKind, RestoreStep, Supplied,
 };
 use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, ops, read_bytes};
-use cairn_sim::witness::leave_room;
 
-use crate::common::VOLUME;
+use crate::common::{VOLUME, leave_room};
 
 const CLONE: GroupId = GroupId(3);
 const BALLAST: GroupId = GroupId(4);

@@ -72,13 +72,6 @@ pub(in crate::test) const FORMS: &[Check] = &[
         .fresh_seed("--start").needs(&[Clients]).starts(WITH_DRIVER),
     form(Part::Lifecycle, "lifecycle-mutants", Program(LIFECYCLE, &["lifecycle", "--mutants", "--examples"])).needs(&[Clients]).starts(WITH_DRIVER),
     form(Part::Sim, "sim", Simulator(&["--minutes", "60"])).fresh_seed("--start"),
-    form(Part::Sim, "sim-control-plane", Simulator(&["--control-plane", "--minutes", "60"])).fresh_seed("--start"),
-    form(Part::Sim, "sim-aged", Simulator(&["--aged", "--minutes", "60"])).fresh_seed("--start"),
-    form(Part::Sim, "sim-reverts", Simulator(&["--reverts", "--minutes", "60"])).fresh_seed("--start"),
-    form(Part::Sim, "sim-lost", Simulator(&["--lost", "--minutes", "60"])).fresh_seed("--start"),
-    form(Part::Sim, "sim-idle", Simulator(&["--idle", "--minutes", "60"])).fresh_seed("--start"),
-    form(Part::Sim, "sim-capped", Simulator(&["--capped", "--minutes", "60"])).fresh_seed("--start"),
-    form(Part::Sim, "sim-witness", Simulator(&["--witness", "--minutes", "60"])).fresh_seed("--start"),
     form(Part::Sim, "sim-takeovers", Suite("cluster", 1)).filter(&["takeover::"]).environment(&[("CAIRN_TAKEOVER_SEEDS", "5000")]),
     form(Part::Mutants, "mutants", Simulator(&["--mutants"])),
 ];

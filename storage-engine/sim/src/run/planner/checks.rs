@@ -218,8 +218,9 @@ impl ScenarioRun<'_> {
             .collect();
         let nodes: BTreeSet<NodeId> = group.members.iter().map(|member| member.node).collect();
         let planned: BTreeSet<ReplicaId> = numbers(&group.members);
-        let is_whole =
-            stored == planned && nodes.len() == planned.len() && real == Some((planned.clone(), BTreeSet::new()));
+        // Former replicas stay while they may have the last copy of a block.
+        let is_stored: bool = stored == planned || (!self.corrupted.is_empty() && stored.is_superset(&planned));
+        let is_whole = is_stored && nodes.len() == planned.len() && real == Some((planned.clone(), BTreeSet::new()));
         let is_counted: bool = self.keeps_promises(group);
         (!is_whole || !is_counted || group.changes.is_under_way()).then(|| {
             format!(
@@ -272,6 +273,7 @@ impl ScenarioRun<'_> {
 
     /// Nobody helps, except after a disaster. The engines then rest.
     pub(in crate::run) fn become_whole(&mut self) {
+        self.plane.is_ticking = self.scenario.planner.is_some();
         // The planner may have been at rest only because it had not seen the last event yet.
         for _ in (0..2).filter(|_| self.scenario.planner.is_some()) {
             self.await_whole();

@@ -130,7 +130,15 @@ impl ScenarioRun<'_> {
 
     fn resume_planned(&mut self) {
         self.plane.is_ticking = true;
-        (0..self.volumes.len()).for_each(|volume| self.resume_users(volume));
+        for volume in 0..self.volumes.len() {
+            // Here it is the catalogue that is tested.
+            self.volumes[volume].slots.truncate(1);
+            self.volumes[volume]
+                .slots
+                .iter_mut()
+                .for_each(|slot| slot.plan.gap_us = 400_000);
+            self.resume_users(volume);
+        }
     }
 
     /// The cluster becomes whole, with equal replicas and all that was acknowledged.
