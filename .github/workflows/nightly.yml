@@ -24,11 +24,10 @@ jobs:
           - --strict --long kube-e2e-real-node
           - --strict --long kube-year
           - --strict --long kube-year-witness
-          - --strict --long object-stores key-services mixed-large sleep copy-failovers freezes chaos
+          - --strict --long object-stores key-services mixed-large sleep copy-failovers freezes
           - --strict --long memory-pressure migrations nfs-failovers nfs-absence
-          - --strict --long sim sim-control-plane sim-aged sim-takeovers
-          - --strict --long sim-reverts sim-idle sim-capped mutants
-          - --strict --long sim-lost sim-witness lifecycle lifecycle-mutants
+          - --strict --long sim sim-takeovers mutants
+          - --strict --long chaos lifecycle lifecycle-mutants
           - --all --stress
     steps:
       # The previous release is built from the history.

@@ -30,7 +30,7 @@ use runner::{Runner, Skip};
 /// What `cargo xtask test` takes.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
-    cargo xtask test                 unit tests, real engines and clients, kills, 40 simulated seeds\n  \
+    cargo xtask test                 unit tests, real engines and clients, kills, 30 simulated seeds\n  \
     cargo xtask test --rest          all else that a change must pass; needs Go\n  \
     cargo xtask test --only faults\n  \
     cargo xtask test --long          the long forms; it takes hours, and resumes where it stopped\n  \

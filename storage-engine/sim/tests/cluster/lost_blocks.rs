@@ -1,4 +1,4 @@
-//! Lost blocks where the simulation of them does not go: release 0.1.0, the disk's format, large losses and the meta group.
+//! Lost blocks where the simulator's scenarios do not go: release 0.1.0, the disk's format, large losses and the meta group.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
