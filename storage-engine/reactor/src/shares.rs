@@ -32,7 +32,7 @@ const BORROWING_FACTOR: u64 = 2;
 pub(crate) type Export = (GroupId, Option<SnapshotId>);
 
 /// Names an export's account for as long as one of its [`Holding`]s exists.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct AccountId(usize);
 
 struct Account {

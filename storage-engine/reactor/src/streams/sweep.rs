@@ -2,12 +2,14 @@
 //!
 //! - **A client that is slow** to send a payload or to read its replies has those bytes moved to the stalled part of the
 //!   [shares](crate::shares). It notices nothing, and may pause for as long as it likes.
-//! - **If the stalled part is full**, a client that moves no byte at all for [`SILENCE_MAX`] is disconnected. It loses only
-//!   requests that were not acknowledged.
+//! - **If the stalled part is full**, the bytes stay in the share of the client's volume, as those of a blocked volume do. Only if
+//!   another connection waits for that share is a client disconnected, after it has moved no byte for [`SILENCE_MAX`]. So other
+//!   volumes' clients cannot cost a suspended VM its disk.
 //! - **A client that hangs up** while nothing is received from it is disconnected. Its unread requests would be discarded anyway.
 //! - **The writes of a closed connection** stay charged to its volume for as long as the core keeps them, so that reconnecting
 //!   gains nothing.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_api::ids::GroupId;
@@ -16,7 +18,7 @@ use cairn_core::time::Timestamp;
 
 use super::{Receiver, Stream, Streams};
 use crate::context::Context;
-use crate::shares::Holding;
+use crate::shares::{AccountId, Holding};
 use crate::socket;
 
 /// The shortest time between two sweeps. An idle thread is not woken for them.
@@ -54,21 +56,44 @@ impl Streams {
             }
         }
         let mut ended: Vec<DeviceId> = Vec::new();
+        let mut silent_writers: BTreeMap<DeviceId, AccountId> = BTreeMap::new();
+        let mut silent_readers: BTreeMap<DeviceId, AccountId> = BTreeMap::new();
         for (device, stream) in &mut self.streams {
             if stream.has_hung_up(context.now) {
                 ended.push(*device);
-            } else if !stream.set_aside(context) && context.now.since(stream.moved_at) >= SILENCE_MAX {
-                tracing::warn!(
-                    volume = stream.info.name,
-                    "a client that has stopped in the middle of a transfer is disconnected: stalled clients hold too much memory"
-                );
-                ended.push(*device);
+                continue;
             }
+            let is_silent: bool = context.now.since(stream.moved_at) >= SILENCE_MAX;
+            if !stream.set_payload_aside(context) && is_silent {
+                silent_writers.insert(*device, stream.meter.writes.account());
+            }
+            if !stream.set_replies_aside(context) && is_silent {
+                silent_readers.insert(*device, stream.meter.reads.account());
+            }
+        }
+        let writers: Vec<DeviceId> = obstacles(&silent_writers, &self.starved_writers);
+        let readers: Vec<DeviceId> = obstacles(&silent_readers, &self.starved_readers);
+        for device in writers.into_iter().chain(readers) {
+            tracing::warn!(
+                volume = self.streams[&device].info.name,
+                "a client that has stopped in the middle of a transfer is disconnected: other clients of its volume wait for its memory"
+            );
+            ended.push(device);
         }
         for device in ended {
             self.close(context, device);
         }
     }
+}
+
+/// The silent connections for whose account a connection waits that is not silent itself.
+fn obstacles(silent: &BTreeMap<DeviceId, AccountId>, starved: &BTreeMap<DeviceId, AccountId>) -> Vec<DeviceId> {
+    let is_awaited = |account: AccountId| {
+        let mut waiting = starved.iter();
+        waiting.any(|(device, own)| *own == account && !silent.contains_key(device))
+    };
+    let awaited = silent.iter().filter(|(_, account)| is_awaited(**account));
+    awaited.map(|(device, _)| *device).collect()
 }
 
 impl Stream {
@@ -80,18 +105,20 @@ impl Stream {
             && socket::has_peer_left(&self.file)
     }
 
-    /// Moves what has waited too long for the client to the stalled parts. False if some of it does not fit.
-    fn set_aside(&mut self, context: &mut Context) -> bool {
-        let now: Timestamp = context.now;
-        let is_late = |since: Timestamp| now.since(since) >= STALLED_AFTER;
-        let mut fits: bool = true;
-        if let Some(payload) = self.meter.arriving.filter(|payload| is_late(payload.since)) {
-            fits &= context.writes.set_aside(&mut self.meter.writes, payload.bytes);
+    /// Moves a payload that has waited too long for the client to the stalled part. False if it does not fit.
+    fn set_payload_aside(&mut self, context: &mut Context) -> bool {
+        match self.meter.arriving {
+            Some(payload) if context.now.since(payload.since) >= STALLED_AFTER => {
+                context.writes.set_aside(&mut self.meter.writes, payload.bytes)
+            }
+            _ => true,
         }
-        if self.output_bytes > 0 && is_late(self.send_began_at) {
-            let bytes: u64 = self.unsent_bytes();
-            fits &= context.reads.set_aside(&mut self.meter.reads, bytes);
-        }
-        fits
+    }
+
+    /// Moves replies that have waited too long for the client to the stalled part. False if they do not fit.
+    fn set_replies_aside(&mut self, context: &mut Context) -> bool {
+        let is_late: bool = self.output_bytes > 0 && context.now.since(self.send_began_at) >= STALLED_AFTER;
+        let bytes: u64 = self.unsent_bytes();
+        !is_late || context.reads.set_aside(&mut self.meter.reads, bytes)
     }
 }

@@ -1,6 +1,6 @@
 //! Blocked volumes and stalled or departed clients leave memory to everybody else.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc;
@@ -64,6 +64,18 @@ fn block(stream: &mut UnixStream) {
     }
 }
 
+/// Sends the beginning of a write that is longer than the stalled part. A socket holds less, so the write is admitted.
+fn pause(stream: &mut UnixStream) {
+    stream
+        .write_all(&[request(1, 1, 32 * MIB), vec![1; MIB]].concat())
+        .unwrap();
+}
+
+fn resume(stream: &mut UnixStream) {
+    stream.write_all(&vec![1; 31 * MIB]).unwrap();
+    assert_eq!(reply(stream), (0, 1, Vec::new()));
+}
+
 fn assert_served(stream: &mut UnixStream) {
     for length in [512, MIB, 32 * MIB] {
         write(stream, 1, length);
@@ -121,16 +133,33 @@ fn paused_clients_do_not_stop_their_own_volume_and_may_resume() {
     let bench = Bench::new();
     let (reactor, _events) = start(&bench);
     let (mut writer, mut reader) = (connect(&reactor, 1), connect(&reactor, 1));
-    writer
-        .write_all(&[request(1, 1, 32 * MIB), vec![1; MIB]].concat())
-        .unwrap();
+    pause(&mut writer);
     reader.write_all(&request(2, 2, 32 * MIB)).unwrap();
     common::until("the reply has begun", || {
         reactor.counters().stream_bytes_sent.load(Ordering::Relaxed) > 0
     });
     assert_served(&mut connect(&reactor, 1));
-    writer.write_all(&vec![1; 31 * MIB]).unwrap();
-    assert_eq!(reply(&mut writer), (0, 1, Vec::new()));
+    resume(&mut writer);
     assert_eq!(reply(&mut reader).2.len(), 32 * MIB);
+    stop(&reactor);
+}
+
+/// This takes the 30 s for which a client may be silent.
+#[test]
+fn a_paused_client_is_disconnected_only_if_another_of_its_volume_waits_for_its_memory() {
+    let bench = Bench::new();
+    let (reactor, _events) = start(&bench);
+    let [mut first, mut harmless, mut obstacle] = [1, 2, 3].map(|volume| connect(&reactor, volume));
+    pause(&mut first);
+    // Once its volume is served again, the first client has filled the stalled part.
+    assert_served(&mut connect(&reactor, 1));
+    pause(&mut harmless);
+    pause(&mut obstacle);
+    let mut waiting = connect(&reactor, 3);
+    waiting.set_read_timeout(Some(2 * common::TIMEOUT)).unwrap();
+    assert_served(&mut waiting);
+    assert_eq!(obstacle.read(&mut [0; 1]).unwrap(), 0);
+    resume(&mut harmless);
+    resume(&mut first);
     stop(&reactor);
 }
