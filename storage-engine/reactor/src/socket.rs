@@ -45,10 +45,16 @@ pub fn enable_keepalive(descriptor: &impl AsFd) -> nix::Result<()> {
 
 /// Whether the other end has closed its side, even if what it sent before has not been read.
 pub fn has_peer_left(socket: &impl AsFd) -> bool {
-    let mut asked = [PollFd::new(
-        socket.as_fd(),
-        PollFlags::from_bits_retain(libc::POLLRDHUP),
-    )];
+    has_event(socket, PollFlags::from_bits_retain(libc::POLLRDHUP))
+}
+
+/// Whether the other end is known to receive nothing more either. Over TCP, only a reset shows that.
+pub(crate) fn is_disconnected(socket: &impl AsFd) -> bool {
+    has_event(socket, PollFlags::POLLHUP)
+}
+
+fn has_event(socket: &impl AsFd, events: PollFlags) -> bool {
+    let mut asked = [PollFd::new(socket.as_fd(), events)];
     // A failed `poll` says nothing about the peer. The next receive detects a broken connection.
     poll(&mut asked, PollTimeout::ZERO).is_ok_and(|told| told > 0)
 }

@@ -6,6 +6,7 @@
 //!   another connection waits for that share is a client disconnected, after it has moved no byte for [`SILENCE_MAX`]. So other
 //!   volumes' clients cannot cost a suspended VM its disk.
 //! - **A client that hangs up** while nothing is received from it is disconnected. Its unread requests would be discarded anyway.
+//!   One that has closed only its sending side gets [`SILENCE_MAX`]: it may wait for its replies, with its notice still unread.
 //! - **The writes of a closed connection** stay charged to its volume for as long as the core keeps them, so that reconnecting
 //!   gains nothing.
 
@@ -99,10 +100,12 @@ fn obstacles(silent: &BTreeMap<DeviceId, AccountId>, starved: &BTreeMap<DeviceId
 impl Stream {
     /// Whether the client has gone without notice while no receive was pending, which would have reported that.
     fn has_hung_up(&self, now: Timestamp) -> bool {
+        let silence: Duration = now.since(self.moved_at);
         matches!(self.receiver, Receiver::Idle(_))
-            && now.since(self.moved_at) >= STALLED_AFTER
+            && silence >= STALLED_AFTER
             && !self.session.has_announced_disconnect()
             && socket::has_peer_left(&self.file)
+            && (silence >= SILENCE_MAX || socket::is_disconnected(&self.file))
     }
 
     /// Moves a payload that has waited too long for the client to the stalled part. False if it does not fit.

@@ -1,9 +1,11 @@
 //! Blocked volumes and stalled or departed clients leave memory to everybody else.
 
 use std::io::{Read, Write};
+use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, ReadPiece};
@@ -161,5 +163,22 @@ fn a_paused_client_is_disconnected_only_if_another_of_its_volume_waits_for_its_m
     assert_eq!(obstacle.read(&mut [0; 1]).unwrap(), 0);
     resume(&mut harmless);
     resume(&mut first);
+    stop(&reactor);
+}
+
+/// libnbd disconnects in this way.
+#[test]
+fn a_client_that_disconnects_cleanly_while_it_is_held_back_gets_its_reply() {
+    let bench = Bench::new();
+    let (reactor, _events) = start(&bench);
+    let mut stream = connect(&reactor, 1);
+    stream.write_all(&request(2, 2, 32 * MIB)).unwrap();
+    common::until("the reply has begun", || {
+        reactor.counters().stream_bytes_sent.load(Ordering::Relaxed) > 0
+    });
+    stream.write_all(&request(3, 0, 0)).unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!(reply(&mut stream).2.len(), 32 * MIB);
     stop(&reactor);
 }
