@@ -15,7 +15,7 @@
 //! # Shutdown and handover
 //! A thread that is stopping receives nothing more, and answers the requests in flight. A connection that has a [`Successor`] is then
 //! handed over, together with the bytes received after the last complete request. Each byte is processed by exactly one of the two, and
-//! the client sees no interruption.
+//! the client sees no interruption. If those bytes cannot describe a write that was cut into pieces, the rest of it is received first.
 
 mod meter;
 mod sweep;
@@ -209,7 +209,15 @@ impl Streams {
         self.dirty.insert(device);
         match operation {
             Operation::Receive(receiving) => {
-                stream.received(context, device, receiving, result, &mut self.scratch_requests);
+                let receives_max: usize = if self.draining { 1 } else { RECEIVES_PER_TURN_MAX };
+                stream.received(
+                    context,
+                    device,
+                    receiving,
+                    result,
+                    receives_max,
+                    &mut self.scratch_requests,
+                );
             }
             Operation::Send(send) => stream.sent(context, device, send, result),
             _ => {}
@@ -276,7 +284,8 @@ impl Streams {
             if stream.send(context, device) {
                 continue;
             }
-            if self.draining || !stream.take_held_up(context, device, &mut self.scratch_requests) {
+            let is_stopped: bool = self.draining && !stream.needs_rest_of_write();
+            if is_stopped || !stream.take_held_up(context, device, &mut self.scratch_requests) {
                 break;
             }
         }
@@ -287,7 +296,7 @@ impl Streams {
         }
         if stream.is_over() {
             self.close(context, device);
-        } else if self.draining {
+        } else if self.draining && !stream.needs_rest_of_write() {
             if stream.hand_over() {
                 self.forget(context, device);
             }
@@ -379,6 +388,15 @@ impl Streams {
 }
 
 impl Stream {
+    /// Whether a handover has to wait for more of a write's payload, because no successor could finish that write.
+    fn needs_rest_of_write(&self) -> bool {
+        self.successor.is_some()
+            && self.in_flight.is_empty()
+            && self.output_bytes == 0
+            && matches!(self.session.want(), Want::Payload { .. })
+            && self.session.unfinished_request().is_none()
+    }
+
     /// Hands the connection to its successor, if no I/O is in flight on it. Returns whether it did.
     fn hand_over(&mut self) -> bool {
         let Receiver::Idle(receiving) = &mut self.receiver else {
@@ -430,6 +448,7 @@ impl Stream {
         device: DeviceId,
         mut receiving: Box<Receiving>,
         mut result: io::Result<u32>,
+        receives_max: usize,
         requests: &mut Vec<(RequestTag, BlockOp)>,
     ) {
         let mut receives = 0;
@@ -445,7 +464,7 @@ impl Stream {
             receives += 1;
             // A receive that came back short has emptied the socket.
             receiving.poll_first = !was_full;
-            if !goes_on || !was_full || receives == RECEIVES_PER_TURN_MAX {
+            if !goes_on || !was_full || receives == receives_max {
                 break;
             }
             result = match receiving.receive_now() {

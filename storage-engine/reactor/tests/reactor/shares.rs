@@ -182,3 +182,30 @@ fn a_client_that_disconnects_cleanly_while_it_is_held_back_gets_its_reply() {
     assert_eq!(reply(&mut stream).2.len(), 32 * MIB);
     stop(&reactor);
 }
+
+#[test]
+fn a_write_that_no_successor_could_finish_is_answered_before_the_handover() {
+    let bench = Bench::new();
+    let (reactor, _events) = start(&bench);
+    let (tell, handed) = mpsc::channel();
+    let [mut writer, _idle] = [1, 2].map(|number: u8| {
+        let (near, far) = UnixStream::pair().unwrap();
+        near.set_read_timeout(Some(common::TIMEOUT)).unwrap();
+        let (tell, mut opening) = (tell.clone(), opening());
+        opening.successor = Some(Box::new(move |_, unread| tell.send((number, unread)).unwrap()));
+        reactor
+            .adopt_stream(far.into(), Box::<TinySession>::default(), opening)
+            .unwrap();
+        near
+    });
+    writer.write_all(&request(1, 1, 4096)).unwrap();
+    common::until("the header is received", || {
+        reactor.counters().stream_bytes_received.load(Ordering::Relaxed) > 0
+    });
+    reactor.stop();
+    assert_eq!(handed.recv_timeout(common::TIMEOUT).unwrap(), (2, Vec::new()));
+    writer.write_all(&[1; 4096]).unwrap();
+    assert_eq!(reply(&mut writer), (0, 1, Vec::new()));
+    assert_eq!(handed.recv_timeout(common::TIMEOUT).unwrap(), (1, Vec::new()));
+    reactor.join().unwrap();
+}

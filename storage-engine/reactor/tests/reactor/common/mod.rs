@@ -301,4 +301,9 @@ impl FrontendSession for TinySession {
     fn is_finished(&self) -> bool {
         self.ended && self.in_flight == 0
     }
+
+    /// No successor can finish a write, as with one that NBD has cut into pieces.
+    fn unfinished_request(&self) -> Option<Vec<u8>> {
+        self.pending.is_none().then(|| self.head.clone())
+    }
 }
