@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use cairn_tests::cluster::{alone, with_fresh};
+use anyhow::{Context, Result, anyhow, ensure};
+use cairn_tests::cluster::{alone, with, with_fresh};
 use cairn_tests::nbd::{Address, Client, Command};
-use cairn_tests::{ClusterOptions, wait};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, Tool, wait};
+use serde_json::Value;
 
 use crate::scene::TIMEOUT;
 
@@ -61,6 +62,20 @@ fn serves(address: &Address, volume: &str, mark: u8) -> Result<()> {
     client.disconnect()
 }
 
+/// Exports a volume, and writes and reads back all of it through the first engine.
+fn serves_iscsi(cluster: &Cluster, volume: &str) -> Result<()> {
+    let exported: Value = cluster.json(&["volume", "export", volume, "--iscsi"])?;
+    let url = cluster.engines[0].iscsi_url("", exported["target"].as_str().context("no target")?);
+    let commands = ["-c", "write -P 7 0 32M", "-c", "read -P 7 0 32M"];
+    let qemu = Tool::new("qemu-io").args(["-f", "raw", &url]).args(commands);
+    let said = qemu.timeout(TIMEOUT).run()?.text();
+    ensure!(
+        said.contains("read 33554432/33554432") && !said.contains("failed"),
+        "{said}"
+    );
+    Ok(())
+}
+
 #[test]
 fn volumes_without_a_quorum_stop_neither_clients_nor_replication_of_another() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
@@ -86,10 +101,14 @@ fn volumes_without_a_quorum_stop_neither_clients_nor_replication_of_another() ->
 
 #[test]
 fn throttled_volumes_and_paused_clients_stop_no_other_volume() -> Result<()> {
-    with_fresh(&alone(), |cluster| {
+    let options = ClusterOptions {
+        iscsi_host: Some("127.0.0.1"),
+        ..alone()
+    };
+    with_fresh(&options, |cluster| {
         let address = cluster.engines[0].nbd_unix();
         let (throttled, unread) = (names("throttled", 4), names("unread", 3));
-        for volume in ["healthy", "paused"]
+        for volume in ["healthy", "paused", "exported"]
             .into_iter()
             .chain(unread.iter().map(String::as_str))
         {
@@ -116,11 +135,57 @@ fn throttled_volumes_and_paused_clients_stop_no_other_volume() -> Result<()> {
             others.push(client);
         }
         serves(&address, "healthy", 1)?;
+        serves_iscsi(cluster, "exported")?;
         serves(&address, "paused", 2)?;
         paused[0].send_raw(&data[4096..])?;
         ensure!(paused[0].receive()?.error == 0, "the resumed write has failed");
         ensure!(paused[0].read(0, LONGEST)? == data, "the resumed write differs");
         drop(others);
+        Ok(())
+    })
+}
+
+#[test]
+fn writes_that_wait_for_a_full_witness_stop_no_other_volume_and_end_when_the_replica_returns() -> Result<()> {
+    let options = ClusterOptions {
+        pools: vec!["default", "default", "witness"],
+        ..ClusterOptions::default()
+    };
+    let mut cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
+    for (index, mib) in [1024, 1024, 128].into_iter().enumerate() {
+        cluster.format(index, mib << 20)?;
+    }
+    cluster.found_formatted()?;
+    with(cluster, |cluster| {
+        cluster.ok("volume create healthy --size 32MiB --replicas 1 --near a")?;
+        let address = cluster.engines[0].nbd_unix();
+        let mut clients = Vec::new();
+        for volume in names("blocked", 6) {
+            cluster.ok(&format!("volume create {volume} --size 32MiB --replicas 2"))?;
+            let mut client = Client::connect(&address, &volume)?;
+            client.write(0, &[1; 4096])?;
+            client.stream().set_timeout(10 * TIMEOUT)?;
+            clients.push(client);
+        }
+        cluster.engines[1].kill()?;
+        let write = |mut client: Client| {
+            std::thread::spawn(move || -> Result<()> {
+                let data: Vec<u8> = (0..251).cycle().take(LONGEST as usize).collect();
+                client.write(0, &data)?;
+                ensure!(client.read(0, LONGEST)? == data, "a write that has waited differs");
+                client.disconnect()
+            })
+        };
+        let writers: Vec<_> = clients.into_iter().map(write).collect();
+        wait::until_true("the witness is full", TIMEOUT, || {
+            Ok(cluster.command_to(&[0], "status").run()?.text().contains("WitnessFull"))
+        })?;
+        serves(&address, "healthy", 1)?;
+        ensure!(writers.iter().any(|writer| !writer.is_finished()), "no write waits");
+        cluster.engines[1].start()?;
+        for writer in writers {
+            writer.join().map_err(|_| anyhow!("a writer has panicked"))??;
+        }
         Ok(())
     })
 }
