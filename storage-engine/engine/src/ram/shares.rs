@@ -2,8 +2,9 @@
 //! is one region.
 //!
 //! The minimum is the fixed cache size of earlier releases, so that an upgrade shrinks no cache. It may exceed the
-//! budget, but not the limit, beyond which the engine would be killed. The maps get at most half of the limit, to leave
-//! headroom.
+//! budget, but not the limit, beyond which the engine would be killed. The maps get at most half of the limit. The rest
+//! is headroom, also for the requests of blocked volumes and paused clients (`docs/internals/flow-control.md`). Those are not reserved
+//! for here: they grow with the number of such volumes, and would shrink every healthy engine's cache.
 
 use super::Allowance;
 
