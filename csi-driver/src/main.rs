@@ -51,7 +51,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use cairn_api::client::FILE_SERVER_PREFIX;
-use cairn_listener::{Limits, descriptors, grpc};
+use cairn_listener::{BURST_MAX, Limits, descriptors, grpc};
 use cairn_telemetry::{LineFormat, LogQueue, Logging, filter_from_env, to_stderr};
 use cairn_tls::{Credentials, Paths};
 use clap::Parser;
@@ -80,7 +80,7 @@ use settings::{Arguments, Mode};
 const TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The kubelet connects for each call. A sidecar calls at once, and exits if its connection is ever closed.
-const LIMITS: Limits = Limits::handshakes("csi", 256, Duration::from_secs(60)).with_proven(1024);
+const LIMITS: Limits = Limits::handshakes("csi", BURST_MAX, Duration::from_secs(60)).with_proven(4096);
 
 /// Blocks SIGHUP, which must not kill a keeper. It conventionally asks for a reload, but files are reloaded
 /// automatically.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_api::freeze::{ANSWER_TIME_MAX, FREEZE_TIME_MAX};
-use cairn_listener::{Limits, Slot};
+use cairn_listener::{BURST_MAX, Limits, Slot};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::process::{Child, Command};
@@ -23,7 +23,7 @@ use crate::mounts;
 use crate::{freezer, kubelet, names};
 
 /// The engine connects for each volume of a group snapshot, and names it at once.
-const LIMITS: Limits = Limits::handshakes("freeze", 256, ANSWER_TIME_MAX).with_proven(1024);
+const LIMITS: Limits = Limits::handshakes("freeze", BURST_MAX, ANSWER_TIME_MAX).with_proven(1024);
 const LINE_BYTES_MAX: u64 = 512;
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long a request waits for the volume's lock.

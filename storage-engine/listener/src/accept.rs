@@ -15,9 +15,7 @@ use crate::slots::{Limits, Slot, State, Table, must_close};
 
 /// The pause after `accept` has failed for lack of descriptors or memory.
 const FAILURE_PAUSE: Duration = Duration::from_millis(200);
-/// While a full listener's connections are all younger than this, newcomers wait in the kernel's backlog. So the clients of a burst do
-/// not displace each other before they could make a request.
-const GRACE: Duration = Duration::from_millis(100);
+/// How often a full listener is checked for a free slot, during [`Limits::grace`].
 const GRACE_PAUSE: Duration = Duration::from_millis(2);
 
 /// A source of connections.
@@ -57,7 +55,7 @@ where
 {
     let (table, failures): (Arc<Table>, RateLimit) = (Table::new(limits), RateLimit::default());
     loop {
-        while table.is_full_of_younger_than(GRACE) {
+        while table.is_full_of_younger_than(limits.grace) {
             sleep(GRACE_PAUSE).await;
         }
         let (accepted, source) = match listener.next_connection().await {

@@ -17,7 +17,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tower_service::Service as _;
 
-use crate::slots::{Limits, Slot};
+use crate::slots::{GRACE, Limits, Slot};
 
 /// The size limit of a request's head, and of its body.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -35,6 +35,7 @@ pub const fn limits(name: &'static str) -> Limits {
         proven_max: CONNECTIONS_MAX,
         first_request_timeout: FIRST_REQUEST_TIMEOUT,
         idle_timeout: Some(IDLE_TIMEOUT),
+        grace: GRACE,
     }
 }
 

@@ -14,4 +14,4 @@ mod tests;
 
 pub use accept::{Listener, serve};
 pub use log_limit::RateLimit;
-pub use slots::{Busy, Limits, Slot};
+pub use slots::{BURST_MAX, Busy, Limits, Slot};

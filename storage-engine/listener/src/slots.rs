@@ -21,6 +21,11 @@ use tokio::time::{Instant, timeout_at};
 use crate::descriptors::{self, Claim};
 use crate::log_limit::RateLimit;
 
+/// The cap on new connections of a listener to which every volume of a node may connect at once, as after a restart.
+pub const BURST_MAX: usize = 1024;
+/// Long enough for a prompt client, and short enough for a backlog of idle connections to pass in seconds.
+pub(crate) const GRACE: Duration = Duration::from_millis(100);
+
 /// The caps and deadlines of one listener. The caps are lowered to fit [the limit of open files](crate::descriptors).
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -34,6 +39,9 @@ pub struct Limits {
     pub first_request_timeout: Duration,
     /// How long a proven connection may be without a request. `None` if clients keep idle connections on purpose.
     pub idle_timeout: Option<Duration>,
+    /// While a full listener's unproven connections are all younger than this, newcomers wait in the kernel's backlog. So the clients of
+    /// a burst do not displace each other before they could make a request.
+    pub grace: Duration,
 }
 
 impl Limits {
@@ -45,6 +53,7 @@ impl Limits {
             proven_max: 0,
             first_request_timeout: timeout,
             idle_timeout: None,
+            grace: GRACE,
         }
     }
 

@@ -190,3 +190,21 @@ async fn a_lack_of_descriptors_pauses_the_loop_and_does_not_end_it() {
     let first = asked.recv().await.unwrap();
     assert!(asked.recv().await.unwrap() - first >= Duration::from_millis(100));
 }
+
+#[tokio::test]
+async fn within_the_grace_a_burst_waits_for_slots_instead_of_taking_them() {
+    let address = serve_http(Limits {
+        grace: FOREVER,
+        ..SMALL.with_proven(12)
+    })
+    .await;
+    let mut burst = Vec::new();
+    for _ in 0..12 {
+        burst.push(send(address, "").await);
+    }
+    tokio::time::sleep(crate::slots::GRACE * 3).await;
+    for mut stream in burst {
+        stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
+        assert!(until_closed(stream).await.ends_with("served"));
+    }
+}

@@ -27,8 +27,9 @@ const RENEWAL: Duration = Duration::from_secs(15);
 /// How long an aborted forwarder waits for new connections. A kernel client that still exists reconnects sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const WATCH_PAUSE: Duration = Duration::from_secs(2);
-/// Only the kernel's NFS client is in the mount's network namespace.
-const LIMITS: Limits = Limits::handshakes("forwarder", 16, SILENCE_MAX).with_proven(16);
+/// Only the kernel's NFS client is in the mount's network namespace. With `nconnect` it has up to 16 connections, and those that it has
+/// replaced may still be waiting for a file server.
+const LIMITS: Limits = Limits::handshakes("forwarder", 16, SILENCE_MAX).with_proven(64);
 const BIND_PAUSE: Duration = Duration::from_millis(100);
 /// How long binding is retried: the port is freed only a moment after the previous process has exited.
 const BIND_TIME_MAX: Duration = Duration::from_secs(2);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::AdmitMountRequest;
-use cairn_listener::{Limits, Slot};
+use cairn_listener::{BURST_MAX, Limits, Slot};
 use cairn_tls::BulkLink;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ use super::{Shares, ganesha, tunnel};
 use crate::names;
 
 /// Each node has a connection for each filesystem that it mounts from this one.
-const LIMITS: Limits = Limits::handshakes("shares", 256, Duration::from_secs(30)).with_proven(16_384);
+const LIMITS: Limits = Limits::handshakes("shares", BURST_MAX, Duration::from_secs(30)).with_proven(16_384);
 
 pub(super) async fn listen(shares: Arc<Shares>, listener: TcpListener) {
     cairn_listener::serve(listener, LIMITS, move |(socket, from), slot| {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_listener::{Limits, RateLimit, grpc};
+use cairn_listener::{BURST_MAX, Limits, RateLimit, grpc};
 use cairn_tls::{Accepted, PlainFrom, accept};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tonic::service::Routes;
@@ -20,9 +20,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may take until its first call. One that was disconnected connects again for that call.
 const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Enough for all engines of a large cluster, and as many other clients. They keep their connections between calls.
-const TCP: Limits = Limits::handshakes("control", 256, FIRST_CALL_TIMEOUT).with_proven(4096);
+const TCP: Limits = Limits::handshakes("control", BURST_MAX, FIRST_CALL_TIMEOUT).with_proven(4096);
 /// Each attached volume of this node may have a keeper that is connected.
-const SOCKET: Limits = Limits::handshakes("control socket", 256, FIRST_CALL_TIMEOUT).with_proven(1024);
+const SOCKET: Limits = Limits::handshakes("control socket", BURST_MAX, FIRST_CALL_TIMEOUT).with_proven(4096);
 /// Concurrent requests per connection. Another engine makes a few for each volume that is being changed.
 const STREAMS_MAX: u32 = 1024;
 /// The interval and the timeout of HTTP/2 keep-alive pings.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use cairn_api::block::{FrontendSession as _, Want};
 use cairn_core::event::Machine;
-use cairn_listener::{Busy, Limits, RateLimit, Slot};
+use cairn_listener::{BURST_MAX, Busy, Limits, RateLimit, Slot};
 use cairn_nbd::{ListedExport, LookupRefusal, Question, Session, TlsPolicy};
 use cairn_tls::Identity;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -36,8 +36,6 @@ use crate::tasks::SpawnBoxed as _;
 /// The time limit of a negotiation, not counting the engine's own lookups. A client that only lists exports disconnects
 /// sooner.
 const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Connections of one listener that have not asked for an export: as many as reconnect at once after a restart.
-const UNPROVEN_MAX: usize = 1024;
 /// Bytes received at once during negotiation.
 const RECEIVE_BYTES: usize = 64 << 10;
 
@@ -133,8 +131,8 @@ struct Shared {
 impl Shared {
     /// The negotiation's own deadline comes first, and is logged.
     fn limits(&self, name: &'static str) -> Limits {
-        Limits::handshakes(name, UNPROVEN_MAX, NEGOTIATION_TIMEOUT * 2)
-            .with_proven(self.engine.config.nbd.connections_max.max(UNPROVEN_MAX))
+        Limits::handshakes(name, BURST_MAX, NEGOTIATION_TIMEOUT * 2)
+            .with_proven(self.engine.config.nbd.connections_max.max(BURST_MAX))
     }
 }
 

@@ -30,8 +30,13 @@ const VERSION_SIMPLE: u8 = 1;
 const VERSION: u8 = 2;
 /// How long either side waits for the other.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Each transfer in progress may take a thread.
-const LIMITS: Limits = Limits::handshakes("transfers", 64, Duration::from_secs(10));
+/// How long a sender may take to begin.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Each transfer in progress may take a thread. A transfer is not repeated, and its client would be disconnected, so none is displaced.
+const LIMITS: Limits = Limits {
+    grace: BEGIN_TIMEOUT,
+    ..Limits::handshakes("transfers", 64, BEGIN_TIMEOUT)
+};
 /// The size limit of each part of a transfer: enough for one request and the bytes received after it.
 const PART_BYTES_MAX: u32 = 2 * REQUEST_BYTES_MAX;
 
