@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
@@ -47,7 +48,17 @@ impl Listener for tokio::net::UnixListener {
 
 /// Accepts connections, and runs `handle` for each in a task of its own. It never returns. When it is dropped, the listener is closed
 /// and the tasks run on.
-pub async fn serve<L, H, F>(mut listener: L, limits: Limits, mut handle: H)
+pub async fn serve<L, H, F>(listener: L, limits: Limits, handle: H)
+where
+    L: Listener,
+    H: FnMut(L::Accepted, Slot) -> F,
+    F: Future<Output = ()> + Send + 'static,
+{
+    serve_counting(listener, limits, Arc::default(), handle).await;
+}
+
+/// Like [`serve`], and counts in `closed` the connections that are displaced or miss a deadline. Their handlers cannot: they are dropped.
+pub async fn serve_counting<L, H, F>(mut listener: L, limits: Limits, closed: Arc<AtomicU64>, mut handle: H)
 where
     L: Listener,
     H: FnMut(L::Accepted, Slot) -> F,
@@ -70,7 +81,7 @@ where
             }
         };
         let (slot, state, displaced) = table.admit(source);
-        spawn(Box::pin(handle(accepted, slot)), state, limits);
+        spawn(Box::pin(handle(accepted, slot)), state, limits, Arc::clone(&closed));
         // The cap is one on descriptors, so these are closed before another is opened.
         for connection in displaced {
             connection.ended().await;
@@ -79,11 +90,18 @@ where
 }
 
 /// `work` is boxed so that tokio's task harness is compiled once for all listeners.
-fn spawn(work: Pin<Box<dyn Future<Output = ()> + Send>>, mut state: watch::Receiver<State>, limits: Limits) {
+fn spawn(
+    work: Pin<Box<dyn Future<Output = ()> + Send>>,
+    mut state: watch::Receiver<State>,
+    limits: Limits,
+    closed: Arc<AtomicU64>,
+) {
     tokio::spawn(async move {
         tokio::select! {
             biased;
-            () = must_close(&mut state, limits) => {}
+            () = must_close(&mut state, limits) => {
+                closed.fetch_add(1, Ordering::Relaxed);
+            }
             () = work => {}
         }
     });

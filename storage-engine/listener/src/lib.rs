@@ -12,6 +12,6 @@ mod slots;
 #[cfg(test)]
 mod tests;
 
-pub use accept::{Listener, serve};
+pub use accept::{Listener, serve, serve_counting};
 pub use log_limit::RateLimit;
 pub use slots::{BURST_MAX, Busy, Limits, Slot};

@@ -64,7 +64,14 @@ fn every_port_serves_among_more_idle_connections_than_the_engine_has_descriptors
         let open = fs::read_dir(format!("/proc/{pid}/fd"))?.count();
         ensure!(open < OPEN_FILES_MAX / 2, "the engine has {open} descriptors");
 
-        engine.metrics()?;
+        // Most of the crowd has been displaced, and only the rest can time out.
+        wait::until_true("closed connections are counted", LIMIT, || {
+            let counts = [
+                engine.metric("cairn_nbd_refused_total")?,
+                engine.metric("cairn_links_refused_total")?,
+            ];
+            Ok(counts[0] >= 500.0 && counts[1] >= 250.0)
+        })?;
         cluster.cairn_to(&[0]).args(["volume", "list"]).ok()?;
         ask_for_iscsi_discovery(engine.config.at(iscsi))?;
         engine.write_once("data", 0, &[7; 4096])?;

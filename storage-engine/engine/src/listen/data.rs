@@ -4,7 +4,7 @@
 use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_format::peer::{HELLO_BYTES, Hello, HelloCode, HelloReply, WIRE_VERSION};
@@ -49,7 +49,8 @@ enum Refused {
 /// Accepts until it is dropped. While the engine drains, replies to its clients may still need a new link.
 pub async fn serve(engine: Arc<Engine>, listener: TcpListener) {
     let limit: Arc<RateLimit> = Arc::default();
-    cairn_listener::serve(listener, LIMITS, move |(stream, remote), _| {
+    let refused: Arc<AtomicU64> = Arc::clone(&engine.metrics.links_refused);
+    cairn_listener::serve_counting(listener, LIMITS, refused, move |(stream, remote), _| {
         let (engine, limit): (Arc<Engine>, Arc<RateLimit>) = (Arc::clone(&engine), Arc::clone(&limit));
         async move {
             if let Err(refused) = greet(&engine, stream).await {

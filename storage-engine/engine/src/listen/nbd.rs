@@ -8,12 +8,12 @@ use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_api::block::{FrontendSession as _, Want};
 use cairn_core::event::Machine;
-use cairn_listener::{BURST_MAX, Busy, Limits, RateLimit, Slot};
+use cairn_listener::{BURST_MAX, Busy, Limits, RateLimit, Slot, serve_counting};
 use cairn_nbd::{ListedExport, LookupRefusal, Question, Session, TlsPolicy};
 use cairn_tls::Identity;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -107,17 +107,20 @@ pub fn spawn(
     }
     if let Some((listener, path)) = unix {
         let (shared, limits): (Arc<Shared>, Limits) = (Arc::clone(&shared), shared.limits("nbd socket"));
-        tasks.spawn_boxed(cairn_listener::serve(listener, limits, move |stream, slot| {
-            start_admitted(Arc::clone(&shared), slot, stream, Source::Socket)
-        }));
+        tasks.spawn_boxed(serve_counting(
+            listener,
+            limits,
+            shared.refused(),
+            move |stream, slot| start_admitted(Arc::clone(&shared), slot, stream, Source::Socket),
+        ));
         tasks.spawn_boxed(resume::serve(Arc::clone(engine), path));
     }
     let (sender, tunnels) = mpsc::channel::<Tunnelled>(1);
-    let limits: Limits = shared.limits("nbd tunnel");
+    let (limits, refused): (Limits, Arc<AtomicU64>) = (shared.limits("nbd tunnel"), shared.refused());
     let start_tunnel = move |Tunnelled { socket, machine }: Tunnelled, slot: Slot| {
         start_admitted(Arc::clone(&shared), slot, socket, Source::Tunnel(machine))
     };
-    tasks.spawn_boxed(cairn_listener::serve(Tunnels(tunnels), limits, start_tunnel));
+    tasks.spawn_boxed(serve_counting(Tunnels(tunnels), limits, refused, start_tunnel));
     sender
 }
 
@@ -133,6 +136,10 @@ impl Shared {
     fn limits(&self, name: &'static str) -> Limits {
         Limits::handshakes(name, BURST_MAX, NEGOTIATION_TIMEOUT * 2)
             .with_proven(self.engine.config.nbd.connections_max.max(BURST_MAX))
+    }
+
+    fn refused(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.engine.metrics.nbd_refused)
     }
 }
 
@@ -154,18 +161,23 @@ async fn serve_tcp(shared: Arc<Shared>, listener: TcpListener, tls: NbdTls) {
     let engine: &Engine = &shared.engine;
     let tls: &NbdTls = engine.nbd_tls.get_or_init(|| tls);
     let is_trusted: bool = engine.config.unprotected.contains(&Listener::Nbd);
-    cairn_listener::serve(listener, shared.limits("nbd"), |(stream, remote), slot| {
-        // Disables Nagle's algorithm for small requests. The connection works even if that fails.
-        let _ = stream.set_nodelay(true);
-        let entry = Entry {
-            tls: tls.policy(),
-            needs_certificate: !is_trusted && !is_own_user(&stream),
-            names: tls.client_names(engine.credentials.as_deref()),
-        };
-        let machine: Machine = Machine::of(remote.ip(), stream.local_addr().ok().map(|own| own.ip()));
-        let source = Source::Network(remote, machine);
-        start(Arc::clone(&shared), slot, stream, source, entry, super::hand_over_tcp)
-    })
+    serve_counting(
+        listener,
+        shared.limits("nbd"),
+        shared.refused(),
+        |(stream, remote), slot| {
+            // Disables Nagle's algorithm for small requests. The connection works even if that fails.
+            let _ = stream.set_nodelay(true);
+            let entry = Entry {
+                tls: tls.policy(),
+                needs_certificate: !is_trusted && !is_own_user(&stream),
+                names: tls.client_names(engine.credentials.as_deref()),
+            };
+            let machine: Machine = Machine::of(remote.ip(), stream.local_addr().ok().map(|own| own.ip()));
+            let source = Source::Network(remote, machine);
+            start(Arc::clone(&shared), slot, stream, source, entry, super::hand_over_tcp)
+        },
+    )
     .await;
 }
 

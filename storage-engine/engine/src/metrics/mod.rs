@@ -70,9 +70,9 @@ pub struct Metrics {
     /// NBD connections that are negotiating.
     pub nbd_negotiating: AtomicU64,
     /// NBD connections refused or dropped before their transmission.
-    pub nbd_refused: AtomicU64,
+    pub nbd_refused: Arc<AtomicU64>,
     /// Peers' connections refused.
-    pub links_refused: AtomicU64,
+    pub links_refused: Arc<AtomicU64>,
     /// The volumes that clients on this node are connected to.
     connected: Mutex<BTreeMap<GroupId, Weak<()>>>,
 }
