@@ -26,4 +26,6 @@ pub struct Opening {
     pub admission: Admission,
     /// Takes over the connection when the reactor stops. Without a successor, the connection is closed.
     pub successor: Option<Successor>,
+    /// Kept for as long as the connection, so that its listener can count the connections that are open.
+    pub counted: Option<Arc<()>>,
 }

@@ -77,6 +77,7 @@ struct Stream {
     group: GroupId,
     client: Option<ClientId>,
     successor: Option<Successor>,
+    _counted: Option<std::sync::Arc<()>>,
     receiver: Receiver,
     output: Vec<Bytes>,
     /// Bytes in `output` and in the send under way.
@@ -147,6 +148,7 @@ impl Streams {
             client,
             admission,
             successor,
+            counted,
         } = opening;
         if let Err(error) = socket::prepare_adopted(&descriptor) {
             tracing::warn!(volume = info.name, %error, "a frontend's connection could not be taken over");
@@ -166,6 +168,7 @@ impl Streams {
             group: spec.group,
             client,
             successor,
+            _counted: counted,
             info: info.clone(),
             output: Vec::new(),
             output_bytes: 0,

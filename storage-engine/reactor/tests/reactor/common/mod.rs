@@ -177,6 +177,7 @@ pub fn opening() -> Opening {
         client: None,
         admission: Admission::default(),
         successor: None,
+        counted: None,
     }
 }
 
