@@ -91,11 +91,12 @@ fn every_port_serves_among_more_idle_connections_than_the_engine_has_descriptors
 }
 
 #[test]
-fn only_sessions_count_against_the_cap_of_nbd() -> Result<()> {
+fn only_sessions_count_against_the_cap_of_nbd_and_one_client_leaves_some() -> Result<()> {
     with_fresh(&alone(), |cluster| {
+        cluster.create_volume("other", 4 * MIB)?;
         cluster.create_volume("data", 4 * MIB)?;
         let engine = &cluster.engines[0];
-        // Sessions get half of the limit.
+        // Sessions get half of the limit, and one volume four fifths of those.
         let pid = engine.pid()?.to_string();
         Tool::new("prlimit").args(["--pid", &pid, "--nofile=256:256"]).ok()?;
         let _idle = [(); 40].map(|()| UnixStream::connect(&engine.config.socket));
@@ -104,9 +105,13 @@ fn only_sessions_count_against_the_cap_of_nbd() -> Result<()> {
             session.read(0, 4096)?;
             sessions.push(session);
         }
-        ensure!((120..160).contains(&sessions.len()), "{} sessions", sessions.len());
+        ensure!((100..105).contains(&sessions.len()), "{} sessions", sessions.len());
         engine.metrics()?;
+        Client::connect(&engine.nbd_unix(), "other")?.read(0, 4096)?;
+        Client::connect(&engine.nbd_tcp(), "data")?.read(0, 4096)?;
         sessions.clear();
-        wait::until("a write", LIMIT, || engine.write_once("data", 0, &[7; 4096]))
+        wait::until("the sessions are free again", LIMIT, || {
+            Client::connect(&engine.nbd_unix(), "data")?.write(0, &[7; 4096])
+        })
     })
 }

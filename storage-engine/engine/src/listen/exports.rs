@@ -1,7 +1,7 @@
 //! What every frontend needs: which volume a name means, who may use it, its key, and the disk's thread that serves it.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,6 +54,14 @@ pub(super) enum Source {
 }
 
 impl Source {
+    /// The client's address, if it has connected over TCP.
+    pub(super) const fn address(self) -> Option<IpAddr> {
+        match self {
+            Self::Network(address, _) => Some(address.ip()),
+            Self::Socket | Self::Tunnel(_) | Self::Iscsi => None,
+        }
+    }
+
     const fn machine(self) -> Machine {
         match self {
             Self::Socket | Self::Iscsi => Machine::Own,
@@ -140,7 +148,7 @@ impl From<Status> for Miss {
 /// Resolves the export names of one client's negotiation, using the catalogue.
 pub(super) struct Lookups<'a> {
     engine: &'a Arc<Engine>,
-    source: Source,
+    pub(super) source: Source,
     /// The client's identity. `None` if it is admitted anonymously.
     pub(super) identity: Option<Identity>,
     /// Whether the client opens the export. A mere query does not recall an archived volume.
@@ -161,7 +169,13 @@ impl<'a> Lookups<'a> {
     }
 
     /// Hands a connection to a disk's thread, once it has opened the export that was looked up last.
-    pub(super) fn serve(self, socket: OwnedFd, session: Session, info: DeviceInfo) -> Result<(), ServeError> {
+    pub(super) fn serve(
+        self,
+        socket: OwnedFd,
+        session: Session,
+        info: DeviceInfo,
+        counted: Option<Arc<()>>,
+    ) -> Result<(), ServeError> {
         let engine: &Arc<Engine> = self.engine;
         let LookedUp {
             volume,
@@ -184,6 +198,7 @@ impl<'a> Lookups<'a> {
             client,
             admission,
             successor: portable.map(|export| successor::relay(engine, volume.group, export, session.agreement())),
+            counted,
         };
         adopt(engine, &*thread, socket, Box::new(session), opening, volume.update());
         Ok(())

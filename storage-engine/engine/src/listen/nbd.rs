@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use super::exports::{Lookups, Refusal, ServeError, Source};
 use super::resume;
-use super::sessions::{Opening, Sessions};
+use super::sessions::Sessions;
 use crate::access::is_own_user;
 use crate::config::Listener;
 use crate::control::Tunnelled;
@@ -99,13 +99,14 @@ pub fn spawn(
 ) -> mpsc::Sender<Tunnelled> {
     let shared = Arc::new(Shared {
         engine: Arc::clone(engine),
-        sessions: Sessions::new(engine.config.nbd.connections_max),
+        sessions: Arc::new(sessions(engine.config.nbd.connections_max)),
         warnings: RateLimit::default(),
     });
     if let Some((listener, tls)) = tcp {
         tasks.spawn_boxed(serve_tcp(Arc::clone(&shared), listener, tls));
     }
     if let Some((listener, path)) = unix {
+        tasks.spawn_boxed(resume::serve(Arc::clone(engine), Arc::clone(&shared.sessions), path));
         let (shared, limits): (Arc<Shared>, Limits) = (Arc::clone(&shared), shared.limits("nbd socket"));
         tasks.spawn_boxed(serve_counting(
             listener,
@@ -113,7 +114,6 @@ pub fn spawn(
             shared.refused(),
             move |stream, slot| start_admitted(Arc::clone(&shared), slot, stream, Source::Socket),
         ));
-        tasks.spawn_boxed(resume::serve(Arc::clone(engine), path));
     }
     let (sender, tunnels) = mpsc::channel::<Tunnelled>(1);
     let (limits, refused): (Limits, Arc<AtomicU64>) = (shared.limits("nbd tunnel"), shared.refused());
@@ -124,10 +124,23 @@ pub fn spawn(
     sender
 }
 
+fn sessions(wanted: usize) -> Sessions {
+    let sessions = Sessions::new(wanted);
+    if sessions.cap() < wanted {
+        tracing::warn!(
+            wanted,
+            connections_max = sessions.cap(),
+            "this process may open too few files for `nbd.connections_max`, and takes fewer clients: raise its hard limit \
+             (LimitNOFILE= of the service, or the container runtime's)"
+        );
+    }
+    sessions
+}
+
 /// What the connections of all NBD listeners share.
 struct Shared {
     engine: Arc<Engine>,
-    sessions: Sessions,
+    sessions: Arc<Sessions>,
     warnings: RateLimit,
 }
 
@@ -185,8 +198,8 @@ async fn serve_tcp(shared: Arc<Shared>, listener: TcpListener, tls: NbdTls) {
 struct Negotiating {
     shared: Arc<Shared>,
     slot: Slot,
-    /// Set while the client is opening an export.
-    opening: Option<Opening>,
+    /// Counts the client as a session while it is opening an export.
+    opening: Option<Arc<()>>,
 }
 
 impl Negotiating {
@@ -221,8 +234,10 @@ impl Negotiating {
             }
             Question::Lookup(name) => {
                 lookups.is_entering = session.is_entering();
-                if lookups.is_entering && self.opening.is_none() {
-                    self.opening = Some(self.shared.sessions.begin(&self.shared.engine)?);
+                self.opening = None;
+                if lookups.is_entering {
+                    let begun = self.shared.sessions.begin(lookups.source.address(), &name);
+                    self.opening = Some(begun.map_err(std::io::Error::other)?);
                 }
                 let found = while_connected(stream, ahead, lookups.lookup(&name)).await?;
                 if found.is_err() {
@@ -308,7 +323,7 @@ async fn serve_one<S: AsyncRead + AsyncWrite + Unpin>(
     };
     let socket: OwnedFd = hand_over(stream)?;
     let span = tracing::info_span!("nbd", tls = session.is_encrypted());
-    Ok(span.in_scope(|| lookups.serve(socket, session, info))?)
+    Ok(span.in_scope(|| lookups.serve(socket, session, info, counted.opening.take()))?)
 }
 
 async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(

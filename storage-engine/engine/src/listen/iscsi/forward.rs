@@ -18,6 +18,7 @@ use tonic::{Code, Status, Streaming};
 use super::Failure;
 use super::serve::{self, Place};
 use crate::control::Forwarded;
+use crate::listen::sessions::Sessions;
 use crate::peers::portal;
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -64,7 +65,7 @@ impl Tunnel {
     }
 
     /// Carries the connection until either side ends it, or the serving engine stops answering.
-    pub(super) async fn carry(mut self, engine: Arc<Engine>, mut stream: TcpStream) {
+    pub(super) async fn carry(mut self, engine: Arc<Engine>, mut stream: TcpStream, _counted: Arc<()>) {
         let (reading, writing) = stream.split();
         let mut reading = tokio::io::BufReader::with_capacity(BUFFER_BYTES, reading);
         let watch = async {
@@ -86,16 +87,23 @@ impl Tunnel {
 }
 
 /// Serves the sessions that other engines forward.
-pub(super) async fn receive(engine: Arc<Engine>, mut sessions: mpsc::Receiver<Forwarded>) {
-    while let Some(Forwarded { login, socket, verdict }) = sessions.recv().await {
-        let engine = Arc::clone(&engine);
-        spawn_boxed(async move { verdict.send(admit(&engine, &login, socket).await) });
+pub(super) async fn receive(engine: Arc<Engine>, sessions: Arc<Sessions>, mut forwarded: mpsc::Receiver<Forwarded>) {
+    while let Some(Forwarded { login, socket, verdict }) = forwarded.recv().await {
+        let (engine, sessions): (Arc<Engine>, Arc<Sessions>) = (Arc::clone(&engine), Arc::clone(&sessions));
+        spawn_boxed(async move { verdict.send(admit(&engine, &sessions, &login, socket).await) });
     }
 }
 
-async fn admit(engine: &Arc<Engine>, login: &Established, socket: UnixStream) -> Result<(), Status> {
+async fn admit(
+    engine: &Arc<Engine>,
+    sessions: &Sessions,
+    login: &Established,
+    socket: UnixStream,
+) -> Result<(), Status> {
+    let begun = sessions.begin(None, &login.target);
+    let counted: Arc<()> = begun.map_err(|full| Status::resource_exhausted(full.to_string()))?;
     match tokio::time::timeout(LOGIN_TIME_MAX, Box::pin(serve::place(engine, login))).await {
-        Ok(Ok(Place::Here(local))) => local.adopt(engine, crate::listen::hand_over_unix(socket)?),
+        Ok(Ok(Place::Here(local))) => local.adopt(engine, crate::listen::hand_over_unix(socket)?, counted),
         Ok(Err(Failure(Refusal::OutOfResources, reason))) => return Err(Status::resource_exhausted(reason)),
         Ok(Err(Failure(_, reason))) => return Err(Status::unavailable(reason)),
         Ok(Ok(Place::Elsewhere(..))) | Err(_) => {

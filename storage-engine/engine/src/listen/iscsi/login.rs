@@ -12,6 +12,7 @@ use cairn_catalogue::Catalogue;
 use cairn_iscsi::limits::{LOGIN_TIME_MAX, SEGMENT_BYTES_MAX, TICK};
 use cairn_iscsi::wire::{Digests, Pdu, Reader};
 use cairn_iscsi::{Access, Discovery, Established, ListedTarget, Login, Next, Refusal};
+use cairn_listener::{Busy, Slot};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -21,21 +22,27 @@ use super::forward::Tunnel;
 use super::serve::{self, Local, Place, exported};
 use crate::config::Config;
 use crate::config::Listener;
+use crate::listen::sessions::Sessions;
 use crate::peers::{portal, route};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
 const ELECTION_TIME_MAX: Duration = Duration::from_secs(4);
 
-/// How a connection is served after its login.
+/// How a connection is served after its login. A session comes with the reference that counts it.
 enum Admission {
     Discovery(Vec<ListedTarget>),
-    Local(Box<Local>),
-    Forward(Box<Tunnel>),
+    Local(Box<Local>, Arc<()>),
+    Forward(Box<Tunnel>, Arc<()>),
     Redirect(String),
 }
 
-pub(super) async fn run(engine: &Arc<Engine>, mut stream: TcpStream) -> Result<(), Failure> {
+pub(super) async fn run(
+    engine: &Arc<Engine>,
+    sessions: &Sessions,
+    slot: &Slot,
+    mut stream: TcpStream,
+) -> Result<(), Failure> {
     cairn_reactor::enable_keepalive(&stream).map_err(Failure::unavailable)?;
     let mut random: [u8; 17] = [0; 17];
     getrandom::fill(&mut random).map_err(Failure::unavailable)?;
@@ -50,11 +57,13 @@ pub(super) async fn run(engine: &Arc<Engine>, mut stream: TcpStream) -> Result<(
     {
         return Ok(());
     }
-    let admission: Result<Admission, Failure> =
-        timeout(LOGIN_TIME_MAX, Box::pin(negotiate(engine, &mut stream, &mut login)))
-            .await
-            .map_err(late)
-            .flatten();
+    let admission: Result<Admission, Failure> = timeout(
+        LOGIN_TIME_MAX,
+        Box::pin(negotiate(engine, sessions, slot, &mut stream, &mut login)),
+    )
+    .await
+    .map_err(late)
+    .flatten();
     match &admission {
         Ok(Admission::Redirect(address)) => login.redirect(address),
         Ok(_) => login.accept(),
@@ -68,14 +77,20 @@ pub(super) async fn run(engine: &Arc<Engine>, mut stream: TcpStream) -> Result<(
         Admission::Discovery(targets) => {
             drop(timeout(LOGIN_TIME_MAX, discover(stream, login.established(), targets)).await);
         }
-        Admission::Local(local) => local.adopt(engine, crate::listen::hand_over_tcp(stream)?),
-        Admission::Forward(tunnel) => drop(spawn_boxed(tunnel.carry(Arc::clone(engine), stream))),
+        Admission::Local(local, counted) => local.adopt(engine, crate::listen::hand_over_tcp(stream)?, counted),
+        Admission::Forward(tunnel, counted) => drop(spawn_boxed(tunnel.carry(Arc::clone(engine), stream, counted))),
         Admission::Redirect(_) => {}
     }
     Ok(())
 }
 
-async fn negotiate(engine: &Arc<Engine>, stream: &mut TcpStream, login: &mut Login) -> Result<Admission, Failure> {
+async fn negotiate(
+    engine: &Arc<Engine>,
+    sessions: &Sessions,
+    slot: &Slot,
+    stream: &mut TcpStream,
+    login: &mut Login,
+) -> Result<Admission, Failure> {
     let is_loopback: bool = stream.peer_addr()?.ip().to_canonical().is_loopback();
     let is_trusted: bool =
         is_loopback && crate::access::is_own_user(stream) || engine.config.unprotected.contains(&Listener::Iscsi);
@@ -99,18 +114,22 @@ async fn negotiate(engine: &Arc<Engine>, stream: &mut TcpStream, login: &mut Log
     if login.target.is_empty() {
         return Ok(Admission::Discovery(listed(engine, exports).await));
     }
+    let _busy: Busy = slot.busy();
+    let begun = sessions.begin(Some(stream.peer_addr()?.ip()), &login.target);
+    let counted: Arc<()> = begun.map_err(|full| Failure(Refusal::OutOfResources, full.to_string()))?;
     let place: Place = tokio::select! {
         placed = serve::place(engine, login) => placed?,
         () = without_quorum(engine) => return Err(Failure::unavailable("this engine knows no leader of the meta group")),
     };
     let admission: Admission = match place {
-        Place::Here(local) => Admission::Local(local),
+        Place::Here(local) => Admission::Local(local, counted),
         Place::Elsewhere(_, serving) if exports.iter().all(|export| export.portals.is_empty()) => {
             return Ok(Admission::Redirect(serving.portal));
         }
-        Place::Elsewhere(group, serving) => Admission::Forward(Box::new(
-            Tunnel::open(engine, serving.control_address, group, login).await?,
-        )),
+        Place::Elsewhere(group, serving) => Admission::Forward(
+            Box::new(Tunnel::open(engine, serving.control_address, group, login).await?),
+            counted,
+        ),
     };
     // Changing the CHAP secret ends only existing sessions, so a change during this login must be caught here.
     let current: Vec<Export> = permitted(engine, login, is_trusted).await?;

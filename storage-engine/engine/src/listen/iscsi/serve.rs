@@ -41,7 +41,8 @@ pub(super) struct Local {
 }
 
 impl Local {
-    pub(super) fn adopt(self, engine: &Engine, socket: OwnedFd) {
+    pub(super) fn adopt(mut self, engine: &Engine, socket: OwnedFd, counted: Arc<()>) {
+        self.opening.counted = Some(counted);
         adopt(
             engine,
             &*self.thread,
@@ -119,6 +120,7 @@ pub(super) async fn place(engine: &Arc<Engine>, login: &Established) -> Result<P
             client: Some(own.id().ok_or_else(gone)?),
             admission,
             successor: None,
+            counted: None,
         },
         thread: service.thread,
         update: sharing::update(&volume, own, term),
