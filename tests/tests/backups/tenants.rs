@@ -182,17 +182,20 @@ fn a_restore_and_a_test_restore_keep_zones_and_master_key() -> Result<()> {
     ] {
         typed(cluster, words)?;
     }
-    let has_scratch: Vec<bool> = cluster
-        .engines
-        .iter()
-        .map(|engine| {
-            engine
-                .log()
-                .lines()
-                .any(|line| line.contains("made a replica") && line.contains("cairn-verify-"))
-        })
-        .collect();
-    ensure!(has_scratch == [false, false, true], "{has_scratch:?}");
+    wait::until("only the last engine has logged a scratch volume", TIMEOUT, || {
+        let has_scratch: Vec<bool> = cluster
+            .engines
+            .iter()
+            .map(|engine| {
+                engine
+                    .log()
+                    .lines()
+                    .any(|line| line.contains("made a replica") && line.contains("cairn-verify-"))
+            })
+            .collect();
+        ensure!(has_scratch == [false, false, true], "{has_scratch:?}");
+        Ok(())
+    })?;
     keys::write(cluster.dir(), 1)?;
     cairn(cluster, "backup restore vault/v moved --zones x").exits_with(1, &["team", "--key-name"])?;
     ensure!(cluster.volume("moved").is_err());

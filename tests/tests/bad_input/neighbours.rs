@@ -126,7 +126,7 @@ fn a_host_name_renames_nothing(cluster: &mut Cluster) -> Result<()> {
         .variables
         .push(("CAIRN_NODE_NAME".to_owned(), "DHCP-17".to_owned()));
     engine.start_ready(LIMIT)?;
-    ensure!(engine.log().contains("this node keeps its name a"));
+    engine.await_log("this node keeps its name a", LIMIT)?;
     let nodes = cluster.typed("node list")?.to_string();
     ensure!(!nodes.contains("dhcp"), "{nodes}");
     Ok(())

@@ -35,9 +35,7 @@ fn garbage_on_the_data_port_harms_nobody() -> Result<()> {
         for engine in &mut cluster.engines {
             ensure!(engine.is_running()?, "engine {} is gone", engine.config.name);
         }
-        let log = cluster.engines[0].log();
-        ensure!(log.contains("magic"), "the log does not name the problem");
-        Ok(())
+        cluster.engines[0].await_log("magic", Duration::from_secs(120))
     })
 }
 

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::command::{Ran, system};
 use cairn_tests::net::{Clog, Fabric, Weather};
-use cairn_tests::{Cluster, ClusterOptions, Engine, Tool};
+use cairn_tests::{Cluster, ClusterOptions, Engine, Tool, wait};
 use serde_json::Value;
 
 use crate::target::{export, with_portals};
@@ -34,9 +34,11 @@ fn run(cluster: &Cluster, url: &str, loads: &[&str]) -> Result<()> {
         let mut ended = running.into_iter().map(thread::ScopedJoinHandle::join);
         ended.try_for_each(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })?;
-    let count: usize = logins(cluster) - before;
-    ensure!(count == loads.len(), "{loads:?}: {count} logins");
-    Ok(())
+    wait::until("each load has logged in once", Duration::from_secs(120), || {
+        let count: usize = logins(cluster) - before;
+        ensure!(count == loads.len(), "{loads:?}: {count} logins");
+        Ok(())
+    })
 }
 
 #[test]

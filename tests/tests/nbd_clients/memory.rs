@@ -48,7 +48,7 @@ fn the_budget_is_divided_again_when_a_disk_is_added_or_removed() -> Result<()> {
         let disk: String = format!("a:{}", path.display());
         cluster.ok(&format!("disk add {disk}"))?;
         await_metric(cluster, LIMIT, &[520 << 20, 780 << 20])?;
-        ensure!(cluster.engines[0].log().contains("780 MiB"), "the size is not logged");
+        cluster.engines[0].await_log("780 MiB", TIMEOUT)?;
         cluster.ok(&format!("disk remove {disk}"))?;
         await_metric(cluster, LIMIT, &[1300 << 20])
     })

@@ -248,13 +248,10 @@ fn a_full_filesystem_fails_over_without_a_dead_client_and_unmounts_without_a_ser
         let node: usize = site.server()?;
         site.nodes[node].kill_driver()?;
         ensure!(site.run(&pods[0], "cat kept; rm large")? == "kept\n");
-        ensure!(
-            site.nodes[site.server()?]
-                .log()
-                .matches("a client that is gone")
-                .count()
-                == 1
-        );
+        let server: usize = site.server()?;
+        wait::until_true("one client is logged as gone", TIMEOUT, || {
+            Ok(site.nodes[server].log().matches("a client that is gone").count() == 1)
+        })?;
 
         leave_unflushed(site, &pods[0])?;
         site.nodes.iter_mut().try_for_each(Node::kill_driver)?;
