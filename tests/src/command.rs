@@ -2,6 +2,8 @@
 
 use std::ffi::OsStr;
 use std::io::Read;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
@@ -83,6 +85,13 @@ impl Tool {
     #[must_use]
     pub fn dir(mut self, dir: &Path) -> Self {
         self.command.current_dir(dir);
+        self
+    }
+
+    /// Sends its standard error there.
+    #[must_use]
+    pub fn stderr(mut self, output: OwnedFd) -> Self {
+        self.command.stderr(output);
         self
     }
 
@@ -181,6 +190,15 @@ impl Ran {
         );
         Ok(())
     }
+}
+
+/// A socket that is full, as that of a journal that has stopped: its reader, and the end for a program's output.
+pub fn full_socket() -> Result<(UnixStream, OwnedFd)> {
+    let (reader, mut writer) = UnixStream::pair()?;
+    writer.set_nonblocking(true)?;
+    while std::io::Write::write_all(&mut writer, b"\n").is_ok() {}
+    writer.set_nonblocking(false)?;
+    Ok((reader, writer.into()))
 }
 
 /// A system program. `/usr/sbin` is not in every user's path.

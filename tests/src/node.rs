@@ -3,6 +3,7 @@
 //! The driver's mounts are made in a mount namespace that a sleeping process holds. This process looks into it by way of `/proc`.
 
 use std::fs;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -140,6 +141,11 @@ impl Node {
             .create(true)
             .append(true)
             .open(self.dir.join("driver.log"))?;
+        self.start_driver_logging_to(log.into(), args, variables)
+    }
+
+    /// The same, with its output sent to `log`.
+    pub fn start_driver_logging_to(&mut self, log: OwnedFd, args: &[&str], variables: &[(&str, &str)]) -> Result<()> {
         let mut command = Command::new("nsenter");
         command
             .arg(format!("--mount={}/ns/mnt", self.process().display()))

@@ -1,4 +1,5 @@
-//! A directory that hangs fails its backups within their timeout, is reported, and stops no other target.
+//! A directory that hangs fails its backups within their timeout, is reported, and stops no other target. A log that hangs stops no
+//! worker.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -7,12 +8,12 @@ use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
-use cairn_tests::command::system;
+use cairn_tests::command::{full_socket, system};
 use cairn_tests::freezer::Freezer;
-use cairn_tests::{Cluster, MIB, Tool, s3, wait};
+use cairn_tests::{Cluster, MIB, Running, Tool, s3, wait};
 
 use crate::sites::TIMEOUT;
-use crate::user::{add_vault, json, noisy, restores};
+use crate::user::{add_vault, await_volume, cairn, json, noisy, read, restores, typed};
 
 fn hasty(cluster: &Cluster, words: &str) -> Tool {
     s3::as_user(cluster.cairn(), cluster.dir())
@@ -58,6 +59,20 @@ fn a_command_exits_without_waiting_for_a_read_that_hangs() -> Result<()> {
         hasty(cluster, "create data --to vault").exits_with(5, &["has not answered"])?;
         let status: String = cluster.run(&["status", "-o", "json"])?.stdout;
         ensure!(status.contains("BackupFailed"), "{status}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_worker_whose_log_is_not_read_archives_and_recalls() -> Result<()> {
+    with_fresh(&alone().with_settings("usage_interval_s = 1\n"), |cluster| {
+        let data: Vec<u8> = noisy(cluster, "data", MIB)?;
+        add_vault(cluster)?;
+        let (_reader, log) = full_socket()?;
+        let _worker = Running(cairn(cluster, "backup serve").stderr(log).start()?);
+        typed(cluster, "volume set data --sleep-target vault --sleep-after 2s")?;
+        await_volume(cluster, "data", |volume| volume["asleep"] == true)?;
+        ensure!(wait::until("it wakes", TIMEOUT, || read(cluster, "data"))? == data);
         Ok(())
     })
 }

@@ -1,15 +1,15 @@
 //! Daemons serve, stop and fail while nobody reads their standard output and error.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
+use cairn_tests::command::full_socket;
 use cairn_tests::{Binaries, MIB, Running, metrics, ports, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -24,12 +24,9 @@ struct Unread {
 
 impl Unread {
     fn start(mut command: Command) -> Result<Self> {
-        let (reader, mut writer) = UnixStream::pair()?;
-        writer.set_nonblocking(true)?;
-        while writer.write_all(b"\n").is_ok() {}
-        writer.set_nonblocking(false)?;
-        command.stdin(Stdio::null()).stdout(OwnedFd::from(writer.try_clone()?));
-        let process = Running(command.stderr(OwnedFd::from(writer)).spawn()?);
+        let (reader, writer) = full_socket()?;
+        command.stdin(Stdio::null()).stdout(writer.try_clone()?);
+        let process = Running(command.stderr(writer).spawn()?);
         reader.set_read_timeout(Some(LIMIT))?;
         Ok(Self { process, reader })
     }

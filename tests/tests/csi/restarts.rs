@@ -7,9 +7,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
+use cairn_tests::command::full_socket;
 use cairn_tests::{MIB, wait};
 
-use crate::pod::{Pod, with_node, write};
+use crate::pod::{DRIVER, Pod, with_node, write};
 
 /// What a writer has seen.
 struct Written {
@@ -83,6 +84,20 @@ fn neither_the_end_of_the_engine_nor_of_the_driver_is_an_error() -> Result<()> {
         pod.stop()?;
         pod.start()?;
         check(&pod.path(), written.records)?;
+        pod.stop()
+    })
+}
+
+#[test]
+fn a_driver_whose_log_is_not_read_mounts_and_unmounts() -> Result<()> {
+    with_node(|cluster, node| {
+        cluster.create_volume("unread", 64 * MIB)?;
+        let (_reader, log) = full_socket()?;
+        node.kill_driver()?;
+        node.start_driver_logging_to(log, &DRIVER, &[])?;
+        let pod = Pod::new(node, "unread", "ext4")?;
+        pod.start()?;
+        write(&pod.path().join("file"), b"written")?;
         pod.stop()
     })
 }
