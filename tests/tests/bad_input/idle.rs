@@ -64,6 +64,7 @@ fn every_port_serves_among_more_idle_connections_than_the_engine_has_descriptors
         let open = fs::read_dir(format!("/proc/{pid}/fd"))?.count();
         ensure!(open < OPEN_FILES_MAX / 2, "the engine has {open} descriptors");
 
+        engine.metrics()?;
         // Most of the crowd has been displaced, and only the rest can time out.
         wait::until_true("closed connections are counted", LIMIT, || {
             let counts = [
