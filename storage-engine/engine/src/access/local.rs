@@ -5,6 +5,7 @@
 //! client's port. So this end must still be connected after the answer.
 
 use std::io;
+use std::os::fd::AsFd as _;
 use std::sync::Once;
 
 use cairn_tls::PlainFrom;
@@ -20,7 +21,7 @@ pub(crate) fn plain_from(configured: PlainFrom, stream: &TcpStream) -> PlainFrom
     }
     let ends = stream.peer_addr().and_then(|peer| Ok((peer, stream.local_addr()?)));
     let user: io::Result<Option<Uid>> = match ends {
-        Ok((peer, own)) if configured.takes_at(peer, own) => client_owner(peer, own),
+        Ok((peer, own)) if configured.takes_at(peer, own) => client_owner(stream.as_fd(), peer, own),
         _ => Ok(None),
     };
     match user {
