@@ -3,8 +3,9 @@
 //! Only the threads of the [`Watchdog`] call the filesystem.
 
 use std::fs::{self, DirEntry, File, ReadDir};
-use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use cairn_backup_core::{Error, Pending, Result, Store};
 use crate::filesystem::Filesystem;
 #[cfg(unix)]
 use crate::modes;
+use crate::pieces::{PIECE_BYTES_MIN, Pieces};
 use crate::task::{now_unix_s, random, unix_s};
 use crate::watchdog::{Progress, Watchdog};
 
@@ -25,9 +27,6 @@ pub(crate) const INCOMING: &str = ".incoming";
 const INCOMING_AGE_MAX_S: u64 = 3600;
 /// How often a write is attempted if its temporary file or folder is removed meanwhile.
 const WRITES_MAX: usize = 4;
-/// How much is read, or written and flushed, between two signs of progress, so that a slow directory is not taken for a
-/// hung one.
-const PIECE_BYTES: usize = 4 << 20;
 /// The most entries that one request of a listing reads.
 const PAGE: usize = 1000;
 /// Created with the repository: an NFS client may cache that a folder is absent, and miss what others put in it.
@@ -55,6 +54,7 @@ const RESERVE_BYTES: usize = 1 << 20;
 /// A [`Store`] in a directory, local or on NFS.
 pub struct Directory {
     watchdog: Watchdog,
+    pieces: Arc<Pieces>,
     /// The first write tightens the permissions of the existing folders. A reader changes nothing.
     has_written: AtomicBool,
 }
@@ -71,6 +71,7 @@ impl Directory {
         cleaned.wait()?;
         Ok(Self {
             watchdog,
+            pieces: Arc::new(Pieces::new(timeout)),
             has_written: AtomicBool::new(false),
         })
     }
@@ -110,22 +111,25 @@ impl Store for Directory {
         let (is_pack, is_header): (bool, bool) = (key.starts_with("packs/"), key == HEADER);
         let may_free: bool = is_below(key, &["generations/", "backups/", "receipts/", "deleted/"]);
         let is_first: bool = !self.has_written.swap(true, Ordering::Relaxed);
+        let pieces: Arc<Pieces> = Arc::clone(&self.pieces);
         self.run(key, move |root, path, progress| {
             for folder in FOLDERS.iter().filter(|_| is_header) {
                 make_folder(root, &root.join(folder))?;
+                progress.note()?;
             }
             if is_first {
                 for name in FOLDERS.into_iter().chain([INCOMING, HEADER, "copies"]) {
                     modes::restrict(root, &root.join(name));
+                    progress.note()?;
                 }
             }
             let reserve: PathBuf = root.join(RESERVE);
             if is_pack && !reserve.exists() {
-                create(root, &reserve, &vec![u8::MAX; RESERVE_BYTES], progress)?;
+                create(root, &reserve, &vec![u8::MAX; RESERVE_BYTES], &pieces, progress)?;
             }
-            match create(root, path, &content, progress) {
+            match create(root, path, &content, &pieces, progress) {
                 Err(error) if may_free && is_full(&error) && fs::remove_file(reserve).is_ok() => {
-                    create(root, path, &content, progress)
+                    create(root, path, &content, &pieces, progress)
                 }
                 created => created,
             }
@@ -143,9 +147,9 @@ impl Store for Directory {
                 .min(OBJECT_BYTES_MAX);
             let mut bytes: Vec<u8> = vec![0; length];
             file.seek(SeekFrom::Start(range.start))?;
-            for piece in bytes.chunks_mut(PIECE_BYTES) {
+            for piece in bytes.chunks_mut(PIECE_BYTES_MIN) {
                 file.read_exact(piece)?;
-                progress.note();
+                progress.note()?;
             }
             Ok(Some(bytes.into()))
         })
@@ -208,7 +212,9 @@ fn remove_stale(root: &Path, progress: &Progress) {
             // Without write permission, the file is left to the next writer.
             let _ = fs::remove_file(entry.path());
         }
-        progress.note();
+        if progress.note().is_err() {
+            return;
+        }
     }
 }
 
@@ -238,7 +244,7 @@ fn read_page(mut folder: ReadDir, progress: &Progress) -> io::Result<Page> {
             }
             None => {}
         }
-        progress.note();
+        progress.note()?;
     }
     Ok(Page {
         entries,
@@ -250,50 +256,53 @@ fn is_below(key: &str, folders: &[&str]) -> bool {
     folders.iter().any(|folder| key.starts_with(folder))
 }
 
-fn create(root: &Path, path: &Path, content: &[u8], progress: &Progress) -> io::Result<bool> {
+fn create(root: &Path, path: &Path, content: &[u8], pieces: &Pieces, progress: &Progress) -> io::Result<bool> {
     if cfg!(windows) {
         return Err(io::Error::other(
             "Windows cannot flush a directory: back up to a bucket, or from another system",
         ));
     }
     for _ in 1..WRITES_MAX {
-        if let Some(is_new) = found(create_once(root, path, content, progress))? {
+        if let Some(is_new) = found(create_once(root, path, content, pieces, progress))? {
             return Ok(is_new);
         }
     }
-    create_once(root, path, content, progress)
+    create_once(root, path, content, pieces, progress)
 }
 
-fn create_once(root: &Path, path: &Path, content: &[u8], progress: &Progress) -> io::Result<bool> {
+fn create_once(root: &Path, path: &Path, content: &[u8], pieces: &Pieces, progress: &Progress) -> io::Result<bool> {
     let temporary: PathBuf = root
         .join(INCOMING)
         .join(Id(random().map_err(io::Error::other)?).to_string());
-    let created: io::Result<bool> = write_and_link(root, &temporary, path, content, progress);
+    let created: io::Result<bool> = write_and_link(root, &temporary, path, content, pieces, progress);
     // A leftover temporary file is removed when the directory is next opened.
     let _ = fs::remove_file(temporary);
     created
 }
 
-fn write_and_link(root: &Path, temporary: &Path, path: &Path, content: &[u8], progress: &Progress) -> io::Result<bool> {
+fn write_and_link(
+    root: &Path,
+    temporary: &Path,
+    path: &Path,
+    content: &[u8],
+    pieces: &Pieces,
+    progress: &Progress,
+) -> io::Result<bool> {
     make_parents(root, temporary)?;
     let mut file = File::create_new(temporary)?;
     modes::adopt(root, &file);
-    for (number, piece) in content.chunks(PIECE_BYTES).enumerate() {
-        if number > 0 {
-            file.sync_data()?;
-        }
-        progress.note();
-        file.write_all(piece)?;
-    }
-    file.sync_all()?;
-    progress.note();
+    progress.note()?;
+    pieces.write(&mut file, content, progress)?;
     make_parents(root, path)?;
+    // The collector relies on this: a manifest that appears after its session was abandoned and collected would have no data.
+    progress.note()?;
     let is_new: bool = made(fs::hard_link(temporary, path))?;
     // Flush every ancestor folder: another process may have created one without flushing it yet.
-    path.ancestors()
-        .skip(1)
-        .take_while(|folder| folder.starts_with(root))
-        .try_for_each(flush)?;
+    for folder in path.ancestors().skip(1).take_while(|folder| folder.starts_with(root)) {
+        // An object that others can see is made durable, even if nobody waits for that.
+        let _ = progress.note();
+        flush(folder)?;
+    }
     Ok(is_new)
 }
 
@@ -363,10 +372,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_write_that_has_timed_out_leaves_no_object() {
+        let root = tempfile::tempdir().unwrap();
+        let (path, progress) = (root.path().join("backups/late"), Progress::start());
+        progress.abandon();
+        assert!(create(root.path(), &path, b"x", &Pieces::new(Duration::MAX), &progress).is_err());
+        assert!(!path.exists());
+        assert_eq!(fs::read_dir(root.path().join(INCOMING)).unwrap().count(), 0);
+    }
+
+    #[test]
     fn objects_of_several_pieces_and_folders_of_several_pages_are_complete() {
         let root = tempfile::tempdir().unwrap();
         let store = Directory::open(root.path(), Duration::from_secs(3600)).unwrap();
-        let content: Bytes = [1, 2, 3].repeat(PIECE_BYTES / 2).into();
+        let content: Bytes = [1, 2, 3].repeat(PIECE_BYTES_MIN).into();
         assert_eq!(store.create("a/long", content.clone(), None).wait(), Ok(true));
         assert!(store.read("a/long", Span::Whole).wait() == Ok(Some(content)));
         for number in 0..PAGE {

@@ -10,6 +10,7 @@ mod directory;
 mod filesystem;
 #[cfg(unix)]
 mod modes;
+mod pieces;
 mod probe;
 mod task;
 mod unproven;

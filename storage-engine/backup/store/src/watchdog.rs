@@ -1,14 +1,15 @@
 //! Deadlines for calls to a filesystem that may hang, such as a file server that has gone.
 //!
 //! Such a call cannot be cancelled. So each request has a thread of its own, for which neither a runtime nor the process's exit waits,
-//! and its caller stops waiting once it has made no progress for the timeout. The request may still take effect later, as may one that a
-//! bucket has not answered.
+//! and its caller stops waiting once it has made no progress for the timeout. The call that hangs may still take effect later, as may a
+//! request that a bucket has not answered. But the request ends at its next step: others may have completed or undone its work since.
 //!
 //! Each directory has its own [`THREADS_MAX`] threads, so one that hangs takes nothing from another. While one of its requests is overdue,
 //! new ones fail at once: a job's cleanup costs no second timeout, and nobody queues behind it. After [`REFUSAL_TIME`] requests are tried
 //! again, since the directory may have been mounted again while the old call stays stuck.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -31,17 +32,40 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The time at which a request last made progress.
+/// The progress of one request.
 #[derive(Clone)]
-pub(crate) struct Progress(Arc<Mutex<Instant>>);
+pub(crate) struct Progress(Arc<Mutex<Steps>>);
+
+struct Steps {
+    last: Instant,
+    /// The caller has been told that the request has failed.
+    is_abandoned: bool,
+}
 
 impl Progress {
-    pub(crate) fn note(&self) {
-        *locked(&self.0) = Instant::now();
+    pub(crate) fn start() -> Self {
+        Self(Arc::new(Mutex::new(Steps {
+            last: Instant::now(),
+            is_abandoned: false,
+        })))
+    }
+
+    /// Notes that a step has ended, and fails if no other may follow.
+    pub(crate) fn note(&self) -> io::Result<()> {
+        let mut steps: MutexGuard<'_, Steps> = locked(&self.0);
+        steps.last = Instant::now();
+        match steps.is_abandoned {
+            true => Err(io::ErrorKind::TimedOut.into()),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn abandon(&self) {
+        locked(&self.0).is_abandoned = true;
     }
 
     fn age(&self) -> Duration {
-        locked(&self.0).elapsed()
+        locked(&self.0).last.elapsed()
     }
 }
 
@@ -124,7 +148,7 @@ impl Watchdog {
                 return Err(self.hung());
             }
             if own.len() < THREADS_MAX {
-                let progress = Progress(Arc::new(Mutex::new(Instant::now())));
+                let progress = Progress::start();
                 own.push(progress.clone());
                 return Ok(Slot(self.path.clone(), progress));
             }
@@ -142,7 +166,10 @@ impl Watchdog {
             match receiver.recv_timeout(self.timeout.saturating_sub(progress.age())) {
                 Ok(result) => return result,
                 Err(RecvTimeoutError::Timeout) if progress.age() < self.timeout => {}
-                Err(RecvTimeoutError::Timeout) => return Err(self.hung()),
+                Err(RecvTimeoutError::Timeout) => {
+                    progress.abandon();
+                    return Err(self.hung());
+                }
                 Err(RecvTimeoutError::Disconnected) => {
                     return Err(Error::Failed(format!(
                         "a request to {} has panicked",
@@ -194,12 +221,17 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_hangs_fails_and_is_not_waited_for() {
+    fn a_request_that_hangs_fails_and_takes_no_further_step() {
         let (release, released) = mpsc::channel::<()>();
+        let (report, reported) = mpsc::channel::<bool>();
         let watchdog = Watchdog::new(Path::new("late"), Duration::from_millis(1));
-        let outcome = watchdog.run(move |_| released.recv().is_ok());
-        assert!(matches!(outcome, Err(Error::Unavailable(_))));
+        let request = watchdog.begin(move |_, progress| {
+            released.recv().unwrap();
+            Ok(report.send(progress.note().is_ok()).is_ok())
+        });
+        assert!(matches!(request.wait(), Err(Error::Unavailable(_))));
         assert_eq!(threads("late"), 1);
-        drop(release);
+        release.send(()).unwrap();
+        assert_eq!(reported.recv(), Ok(false));
     }
 }
