@@ -1,7 +1,10 @@
 //! `cairn bin`, and undeleting volumes and snapshots.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use cairn_api::control::{BinEntries, BinEntry, ListBinRequest, UndeleteRequest};
 use cairn_client::Client;
+use tonic::{Code, Response, Status};
 
 use crate::args::{BinCommand, UndeleteArgs};
 use crate::context::Context;
@@ -39,6 +42,27 @@ fn not_there(name: &str) -> CliError {
         format!("'{name}' is not in the bin"),
         "`cairn bin list` shows what is",
     )
+}
+
+/// Sends a deletion that names an ID. If a repeated request is refused because another object has the name, the one with
+/// that ID is gone, and the error is "not found".
+pub(super) async fn send_deletion<T>(
+    context: &Context,
+    doing: &str,
+    request: impl AsyncFn(&mut Client) -> Result<Response<T>, Status>,
+) -> Result<T, CliError> {
+    let was_sent = AtomicBool::new(false);
+    let ask = async |client: &mut Client| {
+        let is_repeated: bool = was_sent.swap(true, Ordering::Relaxed);
+        match request(client).await {
+            Err(status) if is_repeated && status.code() == Code::AlreadyExists => {
+                remark(&format!("warning: {}, and is not deleted", status.message()));
+                Err(Status::not_found(status.message()))
+            }
+            answer => answer,
+        }
+    };
+    context.call(doing, ask).await
 }
 
 /// Handles "not found" from the deletion of something that existed a moment before: an earlier attempt, whose reply was

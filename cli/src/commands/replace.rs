@@ -37,18 +37,12 @@ pub(crate) async fn replace(context: &Context, args: &ReplaceArgs) -> Result<(),
         true => get(context, &old).await.ok(),
         false => None,
     };
-    let begun = context
-        .call(&format!("cannot replace disk {old}"), async |client| {
-            client.replace_disk(request.clone()).await
-        })
-        .await
-        .or_else(|error| match error.kind {
-            // If it was running a moment ago, the reply to an earlier attempt was lost.
-            Kind::Usage if args.cancel => {
-                running.ok_or_else(|| CliError::new(Kind::NotFound, format!("disk {old} is not being replaced"), ""))
-            }
-            _ => Err(error),
-        })?;
+    let doing: String = format!("cannot replace disk {old}");
+    let asked = context.call(&doing, async |client| client.replace_disk(request.clone()).await);
+    let begun: control::Replacement = match asked.await {
+        Err(error) if args.cancel && error.kind == Kind::Usage => cancelled_earlier(context, &old, running).await?,
+        answer => answer?,
+    };
     if args.cancel {
         return context.output.show(&CancelledReplacementView {
             old_disk_id: old,
@@ -71,6 +65,23 @@ pub(crate) async fn replace(context: &Context, args: &ReplaceArgs) -> Result<(),
         format!("disk {old} is still needed: {}", view.last_copies.join("; ")),
         "keep it plugged in and its engine running; the same command succeeds once it is no longer needed",
     ))
+}
+
+/// Handles the refusal of a cancellation. If the disk's record has changed since `before`, the reply to an earlier attempt
+/// was lost. A disk that is lost or being emptied has a record too, which no cancellation changes.
+async fn cancelled_earlier(
+    context: &Context,
+    old: &str,
+    before: Option<control::Replacement>,
+) -> Result<control::Replacement, CliError> {
+    let successor: Option<String> = match get(context, old).await {
+        Ok(after) => Some(after.new_disk_id),
+        Err(error) if error.kind == Kind::NotFound => None,
+        Err(error) => return Err(error),
+    };
+    before
+        .filter(|before| successor.as_ref() != Some(&before.new_disk_id))
+        .ok_or_else(|| CliError::new(Kind::NotFound, format!("disk {old} is not being replaced"), ""))
 }
 
 /// Waits until no replica is left on the old disk.

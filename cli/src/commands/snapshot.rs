@@ -174,7 +174,9 @@ pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Resu
         snapshot_id: args.id.or_else(|| seen_ids.map(|(_, id)| id)).unwrap_or(0),
     };
     let what = format!("cannot delete snapshot '{name}' of volume '{volume}'");
-    let deleted = context.call(&what, async |client| client.delete_snapshot(request.clone()).await);
+    let deleted = bin::send_deletion(context, &what, async |client| {
+        client.delete_snapshot(request.clone()).await
+    });
     let until_unix_s: u64 = match deleted.await {
         Ok(reply) => {
             if !reply.warning.is_empty() {
@@ -188,7 +190,7 @@ pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Resu
         Err(error) => return Err(list_remedy(error)),
     };
     if !args.no_wait {
-        wait_until_gone(context, volume, name).await?;
+        wait_until_gone(context, volume, name, seen_ids).await?;
     }
     context.output.show(&SnapshotDeletedView {
         in_bin_until: (until_unix_s > 0).then(|| cairn_backup::time_text(until_unix_s)),
@@ -209,11 +211,17 @@ async fn present_ids(context: &Context, volume: &str, name: &str) -> Option<(u64
     Some((snapshot.volume_id, snapshot.snapshot_id))
 }
 
-async fn wait_until_gone(context: &Context, volume: &str, name: &str) -> Result<(), CliError> {
+async fn wait_until_gone(context: &Context, volume: &str, name: &str, ids: Option<(u64, u64)>) -> Result<(), CliError> {
     let progress: String = format!("snapshot {name}: the leader of volume {volume} has not deleted it yet");
     let unfinished: String =
         format!("the deletion of snapshot '{name}' of volume '{volume}' is accepted but not complete");
     let remedy: &str = "the deletion continues once the volume has a leader; --no-wait does not wait for that";
-    let poll = async || get(context, volume, name).await;
-    wait::until_gone(context, poll, &progress, &unfinished, remedy).await
+    let poll = async || -> Result<Option<()>, CliError> {
+        let found: control::Snapshot = get(context, volume, name).await?;
+        let is_namesake: bool = ids.is_some_and(|ids| ids != (found.volume_id, found.snapshot_id));
+        Ok(is_namesake.then_some(()))
+    };
+    wait::until_gone(context, poll, &progress, &unfinished, remedy)
+        .await
+        .map(drop)
 }

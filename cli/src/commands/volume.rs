@@ -4,7 +4,7 @@ use cairn_api::control::{self, VolumeState};
 use cairn_api::holder::AttachedTo;
 use cairn_api::reserved::Owner;
 use cairn_api::spec::VolumeSpec;
-use cairn_client::{Client, Pauses};
+use cairn_client::{Client, Pauses, joining};
 use tonic::Response;
 
 use super::{bin, creation, wait};
@@ -282,7 +282,7 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         false => client.delete_volume(request.clone()).await,
     };
     let doing: String = format!("cannot delete volume '{name}'");
-    let until_unix_s: u64 = match context.call(&doing, ask).await {
+    let until_unix_s: u64 = match bin::send_deletion(context, &doing, ask).await {
         Ok(reply) => {
             if !reply.warning.is_empty() {
                 remark(&format!("warning: {}", reply.warning));
@@ -307,13 +307,11 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         }
     };
     delete_snapshots(context, name, of_backups).await?;
-    if !args.no_wait {
-        wait_until_gone(context, name).await?;
-    }
+    let complete: bool = !args.no_wait && wait_until_gone(context, name, seen_id).await?;
     context.output.show(&DeletedView {
         in_bin_until: (until_unix_s > 0).then(|| cairn_backup::time_text(until_unix_s)),
         name: name.clone(),
-        complete: !args.no_wait,
+        complete,
     })
 }
 
@@ -369,12 +367,41 @@ async fn explain(context: &Context, error: CliError, name: &str, forced: bool, r
     }
 }
 
-async fn wait_until_gone(context: &Context, name: &str) -> Result<(), CliError> {
+/// Returns false if the deletion is accepted, and cannot be completed before an unreachable node returns.
+async fn wait_until_gone(context: &Context, name: &str, id: Option<u64>) -> Result<bool, CliError> {
     let progress: String = format!("volume {name}: its replicas are being dropped");
     let unfinished: String = format!("the deletion of volume '{name}' is accepted but not complete");
     let remedy: &str = "the deletion continues once every node with a replica runs; --no-wait does not wait for that";
-    let poll = async || context.volume(name).await;
-    wait::until_gone(context, poll, &progress, &unfinished, remedy).await
+    let poll = async || -> Result<Option<bool>, CliError> {
+        let volume: control::Volume = context.volume(name).await?;
+        if id.is_some_and(|id| id != volume.volume_id) {
+            return Ok(Some(true));
+        }
+        let Some(node) = unreachable_node(context, &volume).await else {
+            return Ok(None);
+        };
+        remark(&format!(
+            "warning: node '{node}' is unreachable, and the name '{name}' stays in use until its replica is dropped"
+        ));
+        Ok(Some(false))
+    };
+    let ended: Option<bool> = wait::until_gone(context, poll, &progress, &unfinished, remedy).await?;
+    Ok(ended.unwrap_or(true))
+}
+
+/// An unreachable node that has a replica of a volume that is being deleted.
+async fn unreachable_node(context: &Context, volume: &control::Volume) -> Option<String> {
+    let replicas = || volume.replicas.iter().chain(&volume.joining);
+    if volume.state() != VolumeState::Deleting || replicas().all(|replica| replica.status.is_some()) {
+        return None;
+    }
+    let nodes: Vec<control::NodeStatus> = joining::nodes(&context.engines).await.ok()?.nodes;
+    let mut unreachable = nodes
+        .into_iter()
+        .filter(|node| !node.reachable)
+        .filter_map(|node| node.spec);
+    let found = unreachable.find(|node| replicas().any(|replica| replica.node_id == node.node_id));
+    found.map(|node| node.name)
 }
 
 /// `cairn volume detach`.

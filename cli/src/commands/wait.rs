@@ -35,21 +35,22 @@ pub(super) async fn until(
     Ok(volume)
 }
 
-/// Polls `get` until it reports "not found", with `progress` beside the spinner. `unfinished` and `remedy` make up the
-/// error after the timeout.
+/// Polls `get` until it reports "not found" or returns another reason to stop waiting, with `progress` beside the
+/// spinner. `unfinished` and `remedy` make up the error after the timeout.
 pub(super) async fn until_gone<T>(
     context: &Context,
-    get: impl AsyncFn() -> Result<T, CliError>,
+    get: impl AsyncFn() -> Result<Option<T>, CliError>,
     progress: &str,
     unfinished: &str,
     remedy: &str,
-) -> Result<(), CliError> {
+) -> Result<Option<T>, CliError> {
     let waiting = Waiting::start();
     let mut pauses = Pauses::start();
     loop {
         match get().await {
-            Err(error) if error.kind == Kind::NotFound => return Ok(()),
-            Ok(_) => waiting.say(progress),
+            Err(error) if error.kind == Kind::NotFound => return Ok(None),
+            Ok(Some(reason)) => return Ok(Some(reason)),
+            Ok(None) => waiting.say(progress),
             Err(_) if context.engines.is_over() => {}
             Err(error) => return Err(error),
         }

@@ -153,6 +153,14 @@ fn replace_puts_two_replicas_on_one_node_only_with_force() {
     run(&line).ok();
 }
 
+#[test]
+fn a_refused_cancellation_that_has_changed_nothing_fails() {
+    let fake = member();
+    fake.run("disk replace disk-1 disk-2").ok();
+    fake.run("disk replace disk-1 --cancel")
+        .fails(3, "is not being replaced");
+}
+
 /// What was added a moment before its leader died is known to the next one.
 #[test]
 fn a_disk_that_nobody_knows_is_looked_for_until_there_is_a_leader() {

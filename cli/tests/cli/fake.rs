@@ -33,6 +33,8 @@ pub(crate) struct State {
     pub(crate) creation_errors: Vec<tonic::Code>,
     /// Whether the reply to a deletion that is carried out gets lost.
     pub(crate) loses_deletion_replies: bool,
+    /// What becomes of a volume or a snapshot that is deleted.
+    pub(crate) deleted: Deleted,
     /// Every `InitCluster` that arrived.
     pub(crate) inits: Vec<InitClusterRequest>,
     /// Every `JoinCluster` that arrived.
@@ -49,6 +51,16 @@ pub(crate) struct State {
     pub(crate) scrub: Option<Scrub>,
     /// Whether the scrub makes no progress between polls.
     pub(crate) scrub_is_stuck: bool,
+}
+
+#[derive(Default, Clone, Copy, PartialEq)]
+pub(crate) enum Deleted {
+    #[default]
+    Vanishes,
+    /// Another one takes its name at once.
+    HasNamesake,
+    /// A volume's replicas are never dropped.
+    Lingers,
 }
 
 /// A fake that serves until it is dropped.
@@ -112,6 +124,15 @@ fn no_snapshot(volume: &str, name: &str) -> Status {
     Status::not_found(format!("there is no snapshot '{name}' of volume '{volume}'"))
 }
 
+/// Replaces the object with this ID by a namesake. An ID of 0 in the request matches any.
+fn renumber(id: &mut u64, asked: u64) -> Result<(), Status> {
+    if ![0, *id].contains(&asked) {
+        return Err(Status::already_exists("it is another one"));
+    }
+    *id += 1;
+    Ok(())
+}
+
 impl State {
     fn deletion_reply<T: Default>(&self) -> Answer<T> {
         if self.loses_deletion_replies {
@@ -159,6 +180,9 @@ impl Control for Service {
     async fn replace_disk(&self, request: Request<ReplaceDiskRequest>) -> Answer<Replacement> {
         let mut state = self.enter()?;
         let request = request.into_inner();
+        if request.old_disk_id == request.new_disk_id {
+            return Err(Status::invalid_argument("a disk cannot replace itself"));
+        }
         let begun = Replacement {
             old_disk_id: request.old_disk_id,
             new_disk_id: request.new_disk_id,
@@ -207,8 +231,14 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
-    async fn move_volume(&self, _: Request<MoveVolumeRequest>) -> Answer<Volume> {
-        Err(Status::unimplemented(""))
+    /// The move ends at once, and its reply is lost.
+    async fn move_volume(&self, request: Request<MoveVolumeRequest>) -> Answer<Volume> {
+        let (mut state, request) = (self.enter()?, request.into_inner());
+        let mut replicas = state.volume(&request.name)?.replicas.iter_mut();
+        let replica = replicas.find(|replica| replica.node_id == request.from_node);
+        let replica = replica.ok_or_else(|| Status::failed_precondition("it has no replica there"))?;
+        replica.node_id = "node-3".to_owned();
+        Err(Status::unknown("transport error"))
     }
 
     /// Applies only the limits among the settings.
@@ -494,7 +524,7 @@ impl Control for Service {
         state.polls_until_ready = state.polls_until_ready.saturating_sub(1);
         let ready = state.polls_until_ready == 0;
         let volume = state.volume(&name)?;
-        if ready {
+        if ready && volume.state() != VolumeState::Deleting {
             // Those that take another's place have numbers.
             let mut joined = volume.joining.clone();
             joined.retain(|replica| replica.replica_id == 0);
@@ -547,7 +577,12 @@ impl Control for Service {
                 volume.attached_to
             )));
         }
-        state.volumes.remove(&request.name);
+        let deleted = state.deleted;
+        match deleted {
+            Deleted::Vanishes => drop(state.volumes.remove(&request.name)),
+            Deleted::HasNamesake => renumber(&mut state.volume(&request.name)?.volume_id, request.volume_id)?,
+            Deleted::Lingers => state.volume(&request.name)?.set_state(VolumeState::Deleting),
+        }
         state.deletion_reply()
     }
 
@@ -646,10 +681,24 @@ impl Control for Service {
     }
 
     async fn delete_snapshot(&self, request: Request<DeleteSnapshotRequest>) -> Answer<DeleteSnapshotReply> {
-        let DeleteSnapshotRequest { volume, name, .. } = request.into_inner();
+        let DeleteSnapshotRequest {
+            volume,
+            name,
+            snapshot_id,
+            ..
+        } = request.into_inner();
         let mut state = self.enter()?;
-        let gone = state.snapshots.remove(&(volume.clone(), name.clone()));
-        gone.ok_or_else(|| no_snapshot(&volume, &name))?;
+        let key = (volume.clone(), name.clone());
+        let has_namesake = state.deleted == Deleted::HasNamesake;
+        let snapshot = state
+            .snapshots
+            .get_mut(&key)
+            .ok_or_else(|| no_snapshot(&volume, &name))?;
+        if has_namesake {
+            renumber(&mut snapshot.snapshot_id, snapshot_id)?;
+        } else {
+            state.snapshots.remove(&key);
+        }
         state.deletion_reply()
     }
 

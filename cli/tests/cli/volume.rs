@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use crate::engines::{member, volume};
+use crate::fake::Deleted;
 use crate::run::{run, run_within};
 
 #[test]
@@ -74,6 +75,47 @@ fn a_deletion_whose_reply_is_lost_succeeds_and_a_second_one_finds_nothing() {
     for line in ["snapshot delete data@monday", "volume delete data"] {
         assert_eq!([fake.run(line).code, fake.run(line).code], [0, 3], "{line}");
     }
+}
+
+#[test]
+fn a_deletion_whose_reply_is_lost_succeeds_and_spares_a_namesake() {
+    let fake = member();
+    fake.run("volume create data --size 1GiB").ok();
+    fake.run("snapshot create data --name monday").ok();
+    let key = ("data".to_owned(), "monday".to_owned());
+    fake.state().snapshots.get_mut(&key).unwrap().snapshot_id = 3;
+    fake.state().deleted = Deleted::HasNamesake;
+    fake.state().loses_deletion_replies = true;
+    for line in ["snapshot delete data@monday", "volume delete data --snapshots"] {
+        let ran = fake.run(line);
+        assert!(ran.code == 0 && ran.stderr.contains("is not deleted"), "{}", ran.stderr);
+    }
+    assert_eq!(fake.state().snapshots[&key].snapshot_id, 4);
+    assert_eq!(fake.state().volumes["data"].volume_id, 8);
+}
+
+#[test]
+fn a_deletion_waits_only_for_reachable_nodes() {
+    let fake = member();
+    let mut data = volume("data", 1 << 30, 3);
+    data.replicas[1].status = None;
+    fake.state().volumes.insert("data".to_owned(), data);
+    fake.state().deleted = Deleted::Lingers;
+    fake.state().cluster.nodes[1].reachable = true;
+    assert_eq!(fake.run("--timeout 1s volume delete data --now").code, 5);
+    fake.state().cluster.nodes[1].reachable = false;
+    assert_eq!(fake.run("-o json volume delete data --now").json()["complete"], false);
+}
+
+#[test]
+fn a_finished_move_whose_reply_is_lost_succeeds_and_a_second_one_is_refused() {
+    let fake = member();
+    fake.state()
+        .volumes
+        .insert("data".to_owned(), volume("data", 1 << 30, 1));
+    fake.run("volume move data --from node-1").ok();
+    let again = fake.run("volume move data --from node-1");
+    assert!(again.code != 0 && again.stderr.contains("no replica there"));
 }
 
 #[test]

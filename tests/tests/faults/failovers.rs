@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
-use anyhow::{Result, anyhow, ensure};
-use cairn_tests::cluster::with_fresh;
+use anyhow::{Result, anyhow, bail, ensure};
+use cairn_tests::cluster::{with, with_fresh};
 use cairn_tests::net::{End, Fabric, Weather};
-use cairn_tests::{Cluster, ClusterOptions, Tool, stalls, wait};
+use cairn_tests::{Cluster, ClusterOptions, Tool, keys, stalls, wait};
 
 use crate::scene::TIMEOUT;
 
@@ -53,23 +53,70 @@ fn loser_of_replies(engine: SocketAddr) -> Result<(SocketAddr, Arc<AtomicUsize>)
     Ok((address, lost))
 }
 
+/// Runs a command that must succeed, although the first reply to each of its calls is lost.
+fn with_lost_replies(cluster: &Cluster, words: &str) -> Result<()> {
+    let (loser, lost) = loser_of_replies(cluster.engines[0].control_address().parse()?)?;
+    let engines: String = format!("{loser},{}", cluster.engines[0].control_address());
+    let cairn = || Tool::new(&cluster.binaries().cli).args(["--engine", &engines, "--timeout", "90s"]);
+    stalls::ok(|| cairn().args(words.split(' ')))?;
+    ensure!(lost.load(Ordering::SeqCst) > 0, "{words}: no reply was lost");
+    Ok(())
+}
+
+#[test]
+fn exports_and_rewraps_outlast_lost_replies() -> Result<()> {
+    let options = ClusterOptions {
+        iscsi_host: Some("127.0.0.1"),
+        ..ClusterOptions::default()
+    };
+    with(keys::cluster(&options, |_| Ok(()))?, |cluster| {
+        keys::create_encrypted(cluster, "v", 8 << 20)?;
+        keys::write(cluster.dir(), 2)?;
+        wait::until("all engines have the new key", TIMEOUT, || {
+            with_lost_replies(cluster, "volume rewrap v")
+        })?;
+        with_lost_replies(cluster, "volume export v --iscsi")?;
+        with_lost_replies(cluster, "volume unexport v")
+    })
+}
+
+/// A volume that a drain has moved has the state of a move whose leader has died between its two commands: it is on the
+/// new node, and would return to the old one.
+#[test]
+fn a_repeated_move_completes_one_that_is_half_applied() -> Result<()> {
+    with_fresh(&ClusterOptions::default().with_engines(4), |cluster| {
+        let node = |name: &str| -> Result<String> {
+            let volume = cluster.volume(name)?;
+            let [replica] = volume["replicas"].as_array().map_or(&[][..], Vec::as_slice) else {
+                bail!("{volume}");
+            };
+            Ok(replica["node"].as_str().unwrap_or_default().to_owned())
+        };
+        for name in ["moved", "control"] {
+            cluster.ok(&format!("volume create {name} --size 8MiB --replicas 1 --near d"))?;
+        }
+        cluster.ok("node drain d --timeout 90s")?;
+        wait::until_true("both have left", TIMEOUT, || {
+            Ok(node("moved")? != "d" && node("control")? != "d")
+        })?;
+        let new: String = node("moved")?;
+        with_lost_replies(cluster, &format!("volume move moved --from d --to {new}"))?;
+        cluster.ok("node return d")?;
+        wait::until_true("the other one returns", TIMEOUT, || Ok(node("control")? == "d"))?;
+        ensure!(node("moved")? == new, "it has returned");
+        Ok(())
+    })
+}
+
 #[test]
 fn a_command_whose_every_reply_is_lost_succeeds_and_takes_effect_once() -> Result<()> {
     with_fresh(
         &ClusterOptions::default().with_engines(4).with_disks(256 << 20),
         |cluster| {
-            let (loser, lost) = loser_of_replies(cluster.engines[0].control_address().parse()?)?;
             let added = cluster.dir().join("added");
             File::create(&added)?.set_len(256 << 20)?;
             let old: String = cluster.disk_id(OUTSIDER)?;
-            let twice = |words: &str| -> Result<()> {
-                let before: usize = lost.load(Ordering::SeqCst);
-                let engines: String = format!("{loser},{}", cluster.engines[0].control_address());
-                let cairn = || Tool::new(&cluster.binaries().cli).args(["--engine", &engines, "--timeout", "90s"]);
-                stalls::ok(|| cairn().args(words.split(' ')))?;
-                ensure!(lost.load(Ordering::SeqCst) > before, "{words}: no reply was lost");
-                Ok(())
-            };
+            let twice = |words: &str| with_lost_replies(cluster, words);
             twice("volume create w --size 8MiB --replicas 1 --near d")?;
             cluster.engines[0].write_once("w", 0, &[1; 4096])?;
             for words in [
