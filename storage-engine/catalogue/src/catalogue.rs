@@ -109,6 +109,19 @@ impl Catalogue {
             .is_some_and(|cluster| cluster.leaving_disks.contains(&disk))
     }
 
+    /// Whether the disk is out of service by a user's decision: it is replaced, or it is lost and the user has removed
+    /// it, or removed or retired its node. One that only a timeout has declared lost may return with its data.
+    pub(crate) fn is_written_off(&self, disk: DiskId) -> bool {
+        // A node's fate is left over from an earlier departure, unless all of its disks are out of service.
+        let is_out = |node: &&NodeRecord| node.disks.iter().all(|own| self.is_lost_or_replaced(own.id));
+        let has_left = |node: &NodeRecord| {
+            let mut all = self.cluster.iter().flat_map(|cluster| &cluster.former_nodes);
+            all.any(|former| former.id == node.id && former.fate != Fate::Lost)
+        };
+        self.is_lost_or_replaced(disk)
+            && (!self.is_lost(disk) || self.is_leaving(disk) || self.node_of(disk).filter(is_out).is_some_and(has_left))
+    }
+
     /// Whether the disk was replaced or removed, and is empty. Unlike a lost disk, it is never used again.
     pub fn is_out_for_good(&self, disk: DiskId) -> bool {
         self.replacements

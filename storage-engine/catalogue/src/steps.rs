@@ -11,7 +11,7 @@
 //! - **Additional replicas**, which replace none, are promoted only when all of them have caught up, because a group of two voters
 //!   stops when either is offline.
 //! - **Beside a witness, the second copy stays.** If a data replica is lost while another is about to leave, the lost one is demoted,
-//!   and the other is removed only after the rebuild.
+//!   and the other is removed only after the rebuild. A witness that is to leave stays until a replica that was offline has caught up.
 //!
 //! # A leader with a stale catalogue
 //! A leader may still see a move that has been cancelled. It therefore changes no voter until the catalogue has recorded
@@ -106,24 +106,28 @@ pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option
                 !status.silent.contains(&replica),
             )
         };
-        let may_go = |member: &&Member| !is_second_copy(group, status, member.replica);
+        let may_go =
+            |member: &&Member| !is_second_copy(group, status, member.replica) && !covers_laggard(group, status, member);
         let next: Option<&Member> = group.changes.departing.iter().filter(may_go).min_by_key(turn);
         next.map(|member| next_of_departure(view, status, member))
     })
 }
 
 /// A lost data voter that is in the way of a witness. Beside two others, it keeps the witness from freeing space. Beside
-/// one, it keeps a witness that yields its node from leaving, since the rest would have no quorum.
+/// one, it keeps a witness that yields its node from leaving, since the rest would have no quorum. But there the two are
+/// the second copy, so a timeout is no reason to demote it.
 fn lost_beside_witness(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option<ReplicaId> {
     let members: &Membership = &status.membership;
     let is_yielding: bool = matches!(group.changes.departing[..], [only] if only.is_witness() && group.members.contains(&only))
         && group
             .volume
             .is_some_and(|volume| volume.replicas_wanted() == WITNESS_COUNT);
-    if !members.has_voting_witness() || members.data_voters().count() < 3 && !is_yielding {
+    let is_third: bool = members.data_voters().count() >= 3;
+    if !members.has_voting_witness() || !is_third && !is_yielding {
         return None;
     }
-    let is_lost = |own: &&Member| status.silent.contains(&own.replica) && view.is_lost_or_replaced(own.disk);
+    let is_out = |own: &Member| view.is_written_off(own.disk) || is_third && view.is_lost_or_replaced(own.disk);
+    let is_lost = |own: &&Member| status.silent.contains(&own.replica) && is_out(own);
     let mut staying = members
         .data_voters()
         .filter(|own| !group.changes.is_leaving(own.replica));
@@ -139,6 +143,21 @@ fn is_second_copy(group: &Group<'_>, status: &GroupStatus, replica: ReplicaId) -
         && members.data_voters().count() <= 2
         && members.data_voters().any(|own| own.replica == replica)
         && !status.silent.contains(&replica)
+}
+
+/// Whether the member is a voting witness, and has the second copy of writes that one of the two data voters lacks.
+fn covers_laggard(group: &Group<'_>, status: &GroupStatus, member: &Member) -> bool {
+    let members: &Membership = &status.membership;
+    let lags = |own: &Member| {
+        let mut matched = status.matched.iter();
+        own.replica != status.replica
+            && !group.changes.is_leaving(own.replica)
+            && !matched.any(|(id, index)| *id == own.replica && index.get() + BEHIND_MAX >= status.committed.get())
+    };
+    member.is_witness()
+        && members.is_voter(member.replica)
+        && members.data_voters().count() == 2
+        && members.data_voters().any(lags)
 }
 
 /// Whether a quorum has stored the present membership durably. Until then, former members' votes may be needed.

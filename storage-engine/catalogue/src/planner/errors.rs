@@ -29,6 +29,11 @@ pub enum Blocked {
     #[error("only {node} can take it, and the volume's witness stays there until {until}")]
     WitnessStays { node: String, until: &'static str },
     #[error(
+        "only {node} can take it, and the witness there has the writes that the replica needs if it returns: bring it \
+         back, add a node, or run `{command}` if it is permanently lost"
+    )]
+    MayReturn { node: String, command: String },
+    #[error(
         "the disks that could take it still hold a removed replica of it: wait until that is deleted, or add a node"
     )]
     NotDroppedYet,

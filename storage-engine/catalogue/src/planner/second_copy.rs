@@ -14,11 +14,14 @@
 //!
 //! **No acknowledged write is dropped with W.** Its removal commits only if A has stored it, and so all entries before it.
 //!
-//! **New writes have one copy until the rebuild ends**, as all older data has had since the loss of B. W's copy of them would not outlive
-//! A: a witness has only the changes since B's last entry, which are of no use without A or B. So keeping W would leave the whole volume on
-//! one disk indefinitely, and stop its writes once W is full. W could still repair a recent block, or serve a B that returns. Therefore it
-//! goes as late as possible: only if B is declared lost and does not answer, no other disk can take the replica, and the copy can begin
-//! at once. The copy's space and its turn are reserved from then on.
+//! **W stays for as long as B may return.** B and W together are a second copy of every write, and a quorum: if A's disk died, the volume
+//! would go on with them. So a timeout is no reason to drop W, however long. It takes a user who removes B's node or disk, an engine that
+//! reports that disk as failed, or a W that has lost its vote already because the volume went on alone.
+//!
+//! **Without B, W protects no write against the loss of A**: it has only the changes since B's last entry. Keeping it would leave the whole
+//! volume on one disk indefinitely, and stop its writes once W is full. So new writes have one copy until the rebuild ends, like all older
+//! data. W could still repair a recent block, so it goes only if no other disk can take the replica, and the copy can begin at once. The
+//! copy's space and its turn are reserved from then on.
 //!
 //! # A replica that has to leave, and still serves
 //! W moves to another node if one can take it. Otherwise it is removed while both replicas are up to date. B then moves as usual, so there
@@ -40,6 +43,7 @@ use crate::commands::clones::refuse_to_move;
 use crate::group::Group;
 use crate::indices::VolumeKey;
 use crate::member_changes::MemberChanges;
+use crate::observation::{ReplicaReport, ReplicaRole};
 use crate::shape::{Shape, WITNESS_COUNT};
 
 /// Whether a data replica with this need cannot stay, so that it may take the place of the witness.
@@ -89,6 +93,27 @@ fn waits_for_upgrade(targets: &Targets<'_>, group: &Group<'_>) -> bool {
     outdated.any(|node| is_pinned || !targets.catalogue.is_gone(node))
 }
 
+/// Whether a replica that is declared lost could come back, and then make a quorum and a full copy with the witness.
+fn may_return(targets: &Targets<'_>, member: &Member, witness: &Member) -> bool {
+    let (catalogue, seen) = (targets.catalogue, targets.seen);
+    let report: Option<&ReplicaReport> = seen.replicas.get(&witness.replica);
+    catalogue.is_lost(member.disk)
+        && !catalogue.is_written_off(member.disk)
+        && !seen.failed.contains(&member.disk)
+        && !seen.is_void(member)
+        && report.is_none_or(|own| own.role != ReplicaRole::Learner)
+}
+
+/// The command with which a user confirms the loss of the member's disk. A node that answers cannot be removed.
+fn confirmation(targets: &Targets<'_>, member: &Member) -> String {
+    let mut reports = targets.seen.nodes.iter();
+    if reports.any(|own| own.node == member.node && own.disks.is_ok()) {
+        format!("cairn disk remove {}", member.disk.whole())
+    } else {
+        format!("cairn cluster remove {}", targets.catalogue.node_name(member.node))
+    }
+}
+
 /// The witness that would yield, and the disk on its node that would take the data replica. `why` says why no other
 /// disk does. The error is the reason that a user can act on.
 pub(super) fn place(
@@ -122,6 +147,10 @@ pub(super) fn place(
         own.node.id == witness.node && !own.node.drain.is_requested()
     });
     match found {
+        Ok(_) if may_return(targets, member, &witness) => Err(Blocked::MayReturn {
+            node: targets.catalogue.node_name(witness.node),
+            command: confirmation(targets, member),
+        }),
         Ok(_) if waits_for_upgrade(targets, group) => Err(Blocked::WitnessStays {
             node: targets.catalogue.node_name(witness.node),
             until: "all engines are upgraded",
@@ -149,7 +178,7 @@ pub(super) fn begin(
     if catalogue.rebuilds().is_paused {
         return Err(stays("you run `cairn cluster rebuilds --resume`"));
     }
-    let is_gone: bool = need == Need::Lost && (!seen.serves(member.disk) || seen.is_void(member));
+    let is_gone: bool = need == Need::Lost && (!seen.is_alive(member.disk) || seen.is_void(member));
     let mut staying = group
         .members
         .iter()

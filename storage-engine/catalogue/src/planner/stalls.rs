@@ -214,7 +214,7 @@ fn missing_member(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>, 
     };
     let remedy: String = match seen.serves(member.disk) {
         true => "it goes on when that replica is up to date".to_owned(),
-        false if catalogue.is_lost(member.disk) => "it goes on when that replica is rebuilt".to_owned(),
+        false if catalogue.is_written_off(member.disk) => "it goes on when that replica is rebuilt".to_owned(),
         false => format!("bring that node back, or run `cairn cluster remove {node}`"),
     };
     Some(format!("since the replica on {node} {trouble}{effect}: {remedy}"))

@@ -242,30 +242,60 @@ fn a_silent_member_departs_before_one_that_answers() {
     );
 }
 
-#[test]
-fn a_replica_that_is_lost_while_the_witness_yields_its_node_is_demoted_first() {
-    let mut catalogue = sample(3);
-    run(&mut catalogue, &crate::Command::GiveUpDisk(disk(3))).unwrap();
-    let mut status = leader(&[1, 2, 3], &[], &[3]);
+/// A leader whose second voter is its witness.
+fn beside_witness(silent: &[u64]) -> GroupStatus {
+    let mut status = leader(&[1, 2, 3], &[], silent);
     status.membership.voters[1].kind = MemberKind::Witness;
+    status
+}
+
+/// The next change while that witness yields its node.
+fn change_while_yielding(catalogue: &crate::Catalogue, status: &GroupStatus) -> Option<MemberChange> {
+    let members = beside_witness(&[]).membership.voters;
     let mut volume = VolumeRecord::default();
     volume.policy.replicas = Some(2);
     let changes = MemberChanges {
-        departing: vec![status.membership.voters[1]],
+        departing: vec![members[1]],
         ..MemberChanges::default()
     };
     let group = Group {
         id: status.spec.group,
-        members: status.membership.voters.clone(),
+        members,
         changes: &changes,
         volume: Some(&volume),
     };
+    let Step::Change(command) = next(catalogue, &group, status)? else {
+        panic!("it is no change of members");
+    };
+    let Command::ChangeMembers { change, .. } = *command else {
+        panic!("it is a swap");
+    };
+    Some(change)
+}
+
+#[test]
+fn a_replica_that_is_lost_while_the_witness_yields_its_node_is_demoted_only_once_it_is_removed() {
+    let mut catalogue = sample(3);
+    run(&mut catalogue, &crate::Command::GiveUpDisk(disk(3))).unwrap();
+    let mut status = beside_witness(&[3]);
+    status.committed = LogIndex(1000);
+    assert_eq!(change_while_yielding(&catalogue, &status), None);
+    let removal = crate::PlacementCommand::SetFate {
+        node: node(3),
+        fate: crate::Fate::Removed,
+    };
+    run(&mut catalogue, &removal.into()).unwrap();
     for change in [MemberChange::Demote(ReplicaId(3)), MemberChange::Remove(ReplicaId(2))] {
-        let command = Command::ChangeMembers {
-            group: group.id,
-            change,
-        };
-        assert_eq!(next(&catalogue, &group, &status), Some(Step::Change(Box::new(command))));
+        assert_eq!(change_while_yielding(&catalogue, &status), Some(change));
         assert!(status.membership.apply(LAST, &change));
     }
+}
+
+#[test]
+fn a_witness_leaves_only_when_a_replica_that_is_back_has_its_writes() {
+    let (catalogue, mut status) = (sample(3), beside_witness(&[]));
+    let removal = MemberChange::Remove(ReplicaId(2));
+    assert_eq!(change_while_yielding(&catalogue, &status), Some(removal));
+    status.committed = LogIndex(1000);
+    assert_eq!(change_while_yielding(&catalogue, &status), None);
 }

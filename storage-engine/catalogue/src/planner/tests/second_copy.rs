@@ -6,11 +6,12 @@ use cairn_api::ids::GroupId;
 
 use super::witnesses::with_spare;
 use super::{GIB, Scene};
-use crate::Command;
+use crate::observation::{Observation, ReplicaRole};
 use crate::planner::{Planner, admission, what_if};
 use crate::records::VolumeRecord;
 use crate::samples::{disk, node, record};
 use crate::shape::{Shape, WITNESS_POOL};
+use crate::{Command, Fate, PlacementCommand};
 
 const VOLUME: GroupId = GroupId::FIRST_VOLUME;
 const WITHOUT_WITNESS: Shape = Shape { data: 2, witnesses: 0 };
@@ -33,6 +34,17 @@ fn three_nodes_of(nodes: u8, volumes: usize) -> Scene {
     scene
 }
 
+fn set_fate(scene: &mut Scene, number: u8, fate: Fate) {
+    let node = node(number);
+    scene.run(PlacementCommand::SetFate { node, fate });
+}
+
+/// Does what `cairn cluster remove` does.
+fn remove(scene: &mut Scene, number: u8) {
+    set_fate(scene, number, Fate::Removed);
+    scene.lose(&[number]);
+}
+
 fn shapes(scene: &Scene) -> Vec<Shape> {
     scene.catalogue.volumes.values().map(VolumeRecord::shape).collect()
 }
@@ -43,8 +55,9 @@ fn a_lost_replica_is_rebuilt_there_under_any_meta_leader_and_a_new_node_gets_the
     scene.zones("abc");
     scene.set_strict(VOLUME);
     let foreseen = what_if(&scene.catalogue, &scene.seen(), &BTreeSet::from([node(2)]));
-    assert!(!foreseen.unrestorable.contains_key(&VOLUME), "{foreseen:?}");
-    scene.lose(&[2]);
+    let told = &foreseen.unrestorable[&VOLUME];
+    assert!(told.contains("`cairn cluster remove n2`"), "{told}");
+    remove(&mut scene, 2);
     for _ in 0..2 {
         let (placed, waiting) = admission::rebuilds(&scene.catalogue, &scene.seen(), node(2));
         assert!(placed == 1 && waiting.iter().all(|own| own.0 != VOLUME), "{waiting:?}");
@@ -79,7 +92,7 @@ fn the_witness_stays_while_the_replica_may_return_or_could_not_be_copied_and_the
         scene.settle();
         assert_eq!(scene.shape(), Shape::wanted(2), "it is only offline");
         change(&mut scene);
-        scene.lose(&[2]);
+        remove(&mut scene, 2);
         scene.settle();
         assert_eq!(scene.shape(), Shape::wanted(2), "{reason}");
         let plan = scene.explain(VOLUME).plan;
@@ -88,11 +101,57 @@ fn the_witness_stays_while_the_replica_may_return_or_could_not_be_copied_and_the
 }
 
 #[test]
+fn no_timeout_drops_the_witness_of_a_replica_that_may_return() {
+    let mut scene = three_nodes_of(3, 1);
+    scene.silence(&[2]);
+    set_fate(&mut scene, 2, Fate::Lost);
+    for _ in 0..3 {
+        scene.poll(86_400);
+        scene.settle();
+    }
+    assert!(scene.catalogue.is_lost(disk(2)));
+    assert_eq!(scene.shape(), Shape::wanted(2));
+    scene.assert_waiting("run `cairn cluster remove n2` if it is permanently lost");
+    set_fate(&mut scene, 2, Fate::Removed);
+    scene.settle();
+    assert_eq!(scene.shape(), WITHOUT_WITNESS, "{}", scene.waiting());
+}
+
+#[test]
+fn the_witness_yields_for_a_disk_that_has_failed_or_is_removed_and_if_it_has_no_vote() {
+    type Sign = fn(&mut Scene, &mut Observation);
+    fn demote(scene: &mut Scene, seen: &mut Observation) {
+        let witness = scene.catalogue.volumes[&VOLUME].replicas[2].id;
+        seen.replicas.get_mut(&witness).unwrap().role = ReplicaRole::Learner;
+    }
+    fn reopen(scene: &mut Scene, seen: &mut Observation) {
+        set_fate(scene, 2, Fate::Removed);
+        seen.recovering.insert(disk(2));
+    }
+    let cases: [(Sign, bool); 5] = [
+        (|_, _| {}, false),
+        (reopen, false),
+        (|_, seen| seen.failed = [disk(2)].into(), true),
+        (|it, _| it.run(PlacementCommand::EmptyDisk(disk(2))), true),
+        (demote, true),
+    ];
+    for (number, (sign, yields)) in cases.into_iter().enumerate() {
+        let mut scene = three_nodes_of(3, 1);
+        scene.lose(&[2]);
+        let mut seen = scene.seen();
+        sign(&mut scene, &mut seen);
+        let proposals = scene.planner.plan(&scene.catalogue, &seen, scene.now);
+        let has_yielded = proposals.iter().any(|own| matches!(own.0, Command::SetReplicas { .. }));
+        assert_eq!(has_yielded, yields, "case {number}");
+    }
+}
+
+#[test]
 fn neither_the_blocks_of_the_witness_nor_the_release_of_the_lost_node_keep_it_there() {
     let mut scene = three_nodes_of(3, 1);
     scene.written.insert(VOLUME, 5 * GIB);
     scene.outdated = [node(2)].into();
-    scene.lose(&[2]);
+    remove(&mut scene, 2);
     scene.settle();
     assert_eq!(scene.shape(), WITHOUT_WITNESS, "{}", scene.waiting());
 }
@@ -103,7 +162,7 @@ fn only_as_many_witnesses_yield_as_replicas_fit_and_can_be_copied_at_once() {
     for (stored_bytes, at_once) in [(GIB, 2), (4 * GIB, 1)] {
         let mut scene = three_nodes_of(3, 3);
         scene.stored_bytes = stored_bytes;
-        scene.lose(&[2]);
+        remove(&mut scene, 2);
         for _ in 0..2 {
             scene.poll(0);
             assert_eq!(scene.catalogue.departing().count(), 2 * at_once);
@@ -161,7 +220,7 @@ fn the_witness_stays_for_a_drain_a_failing_disk_and_a_retirement_that_needs_a_ne
 fn any_other_place_comes_first() {
     let mut scene = with_spare();
     scene.pool(&[3], "default");
-    scene.lose(&[2]);
+    remove(&mut scene, 2);
     scene.settle();
     assert_eq!(
         (scene.nodes_of(VOLUME), scene.witness_nodes()),
@@ -176,7 +235,7 @@ fn a_clone_that_is_not_flattened_keeps_no_volume_from_its_second_copy() {
     let clone = scene.catalogue.volume_by_name("clone").unwrap().clone();
     scene.made();
     scene.set_count(clone.group, 2);
-    scene.lose(&[2]);
+    remove(&mut scene, 2);
     scene.settle();
     assert_eq!(scene.shape(), WITHOUT_WITNESS, "{}", scene.waiting());
     scene.run(Command::ReportWhole {
