@@ -44,6 +44,11 @@ pub enum Unsalvageable {
     #[error("volume '{name}' has a quorum, on {nodes}, and needs no salvage: see `cairn volume explain {name}`")]
     HasQuorum { name: String, nodes: String },
     #[error(
+        "volume '{name}' has a quorum that commits nothing, but a salvage from {node} could lose acknowledged writes on {others}: see \
+         `cairn volume explain {name}`. To accept that loss, first stop the engines there"
+    )]
+    WouldLoseWrites { name: String, node: String, others: String },
+    #[error(
         "volume '{name}' cannot be salvaged: the remaining replica was being rebuilt, and has less than the backup '{backup}' that \
          the volume was restored from. Start another of its nodes, or restore a backup"
     )]
@@ -70,8 +75,8 @@ pub enum Unsalvageable {
     VersionInUse { name: String, clone: String },
 }
 
-/// As [`choose_survivor`], but refuses if a quorum of equal replicas responds. Such a volume may still commit nothing,
-/// which only watching it can tell.
+/// Chooses the replica that a volume continues from: the most recent survivor, or the one on `from`. `found` includes
+/// the replicas of the volume's [`sources`]. Refuses if a quorum of equal replicas responds: see [`choose_in_stalled`].
 pub fn choose<'a>(
     catalogue: &Catalogue,
     volume: &VolumeRecord,
@@ -86,6 +91,38 @@ pub fn choose<'a>(
             nodes,
         }),
         None => choose_survivor(catalogue, volume, found, from),
+    }
+}
+
+/// As [`choose`], for a volume whose quorum responds and commits nothing. It may resume at any moment, so the survivor
+/// must have every acknowledged write. As the most recent of a quorum it has all earlier ones, and it has all later ones
+/// if the others are no quorum without it.
+///
+/// The exception is a survivor that `lacks_space` for its witness's writes, which then can never serve them.
+pub fn choose_in_stalled<'a>(
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    found: &'a [Remains],
+    from: Option<NodeId>,
+    lacks_space: impl Fn(ReplicaId) -> bool,
+) -> Result<&'a Remains, Unsalvageable> {
+    let survivor: &Remains = choose_survivor(catalogue, volume, found, from)?;
+    let mut others: Vec<&Remains> = with_data(volume, found)?;
+    others.retain(|one| one.member != survivor.member);
+    let is_spared = |one: &Remains| one.member.is_witness() && lacks_space(survivor.member.replica);
+    let later: Vec<Member> = others
+        .iter()
+        .filter(|one| one.recency() > survivor.recency() && !is_spared(one))
+        .map(|one| one.member)
+        .collect();
+    let ahead: Option<String> = (!later.is_empty()).then(|| nodes_of(catalogue, &later));
+    match ahead.or_else(|| quorum(catalogue, &others)) {
+        Some(others) => Err(Unsalvageable::WouldLoseWrites {
+            name: volume.name.clone(),
+            node: catalogue.node_name(survivor.member.node),
+            others,
+        }),
+        None => Ok(survivor),
     }
 }
 
@@ -110,9 +147,8 @@ fn with_data<'a>(volume: &VolumeRecord, found: &'a [Remains]) -> Result<Vec<&'a 
     })
 }
 
-/// Chooses the replica that a volume continues from: the most recent survivor, or the one on `from`. `found` includes
-/// the replicas of the volume's [`sources`].
-pub fn choose_survivor<'a>(
+/// The most recent replica that the volume can continue from, or the one on `from`.
+fn choose_survivor<'a>(
     catalogue: &Catalogue,
     volume: &VolumeRecord,
     found: &'a [Remains],

@@ -96,8 +96,6 @@ fn the_most_recent_replica_is_chosen_unless_there_is_a_quorum() {
     let volume = &catalogue.volumes[&group];
     let choose = |found, from| salvage::choose(&catalogue, volume, found, from).map(|one| one.member.node);
     assert_refused(choose(&found, None), "has a quorum, on n1, n2, n3");
-    let stalled = salvage::choose_survivor(&catalogue, volume, &found, None);
-    assert_eq!(stalled.map(|one| one.member.node), Ok(node(2)));
     let half_rebuilt = [Remains {
         is_discarded: true,
         ..found[0].clone()
@@ -110,6 +108,28 @@ fn the_most_recent_replica_is_chosen_unless_there_is_a_quorum() {
     assert_refused(choose(&[], None), "disk export");
     let told: String = salvage::consequences(&catalogue, volume, &found[..2], &found[0]).join(" ");
     assert!(told.contains("n2 responds, and has later writes"), "{told}");
+}
+
+#[test]
+fn a_stalled_quorum_is_salvaged_only_from_a_replica_that_has_every_acknowledged_write() {
+    let mut catalogue: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
+    let mut found = [(0, 30), (1, 10), (2, 30)].map(|(place, last)| remains(&catalogue, group, place, last));
+    let mut volume: VolumeRecord = catalogue.volumes[&group].clone();
+    volume.replicas[2].kind = MemberKind::Witness;
+    found[2].member.kind = MemberKind::Witness;
+    for one in &mut found {
+        one.voters = volume.members();
+    }
+    let choose = |found: &[Remains], from, lacks_space: bool| {
+        salvage::choose_in_stalled(&catalogue, &volume, found, from, |_| lacks_space).map(|one| one.member.node)
+    };
+    assert_eq!(choose(&found[..2], None, false), Ok(node(1)));
+    assert_refused(choose(&found[..2], Some(node(2)), true), "writes on n1:");
+    assert_refused(choose(&found, None, false), "writes on n2, n3:");
+    // The witness leads, and feeds the replica that is left.
+    assert_refused(choose(&found[1..], None, false), "writes on n3:");
+    assert_eq!(choose(&found[1..], None, true), Ok(node(2)));
 }
 
 #[test]

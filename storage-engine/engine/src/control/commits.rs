@@ -2,12 +2,15 @@
 //! catch up, or because they do not reach each other.
 //!
 //! A volume commits if a data replica leads it, has committed all that it had when it was first seen, and a quorum
-//! follows it that far. An idle volume passes too: nothing keeps its next entry from committing.
+//! follows it that far. An idle volume passes too: nothing keeps its next entry from committing. One that is only slow,
+//! or in which a voter is catching up, *advances*, and needs no salvage either.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::ids::ReplicaId;
 use cairn_catalogue::{Catalogue, Remains, VolumeRecord};
 use cairn_core::event::Member;
 use tokio::time::Instant;
@@ -19,31 +22,49 @@ use crate::state::Engine;
 pub(super) const WATCHED_FOR: Duration = Duration::from_secs(6);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Watches the volume until it is seen to commit, for at most [`WATCHED_FOR`]. The most recent of its replicas in
-/// `found` names the voters.
-pub(super) async fn watch(
+/// A replica's commit index, and the blocks that it has of a state transfer.
+type Position = (u64, u64);
+
+/// Watches the volume for at most [`WATCHED_FOR`]. Returns the last survey if it stands still, and `None` as soon as it
+/// commits or advances. The most recent of its replicas in `found` names the voters.
+pub(super) async fn standstill(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
     volume: &VolumeRecord,
     found: &[Remains],
-) -> bool {
+) -> Option<Survey> {
     let own = found.iter().filter(|one| one.spec.group == volume.group);
-    let voters: &[Member] = own.max_by_key(|one| one.recency()).map_or(&[], |one| &one.voters);
+    let voters: &[Member] = &own.clone().max_by_key(|one| one.recency())?.voters;
     let (end, mut goal): (Instant, Option<u64>) = (Instant::now() + WATCHED_FOR, None);
+    let mut first: BTreeMap<ReplicaId, Position> = BTreeMap::new();
     loop {
         // The last survey begins after the end, so that a pause of this process is not taken for one of the volume.
         let is_last: bool = Instant::now() >= end;
         let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
-        if let Some((_, leader)) = survey::leader_of(volume, &seen)
-            && has_committed(&seen, voters, leader, *goal.get_or_insert(leader.last))
-        {
-            return true;
+        let commits: bool = survey::leader_of(volume, &seen)
+            .is_some_and(|(_, leader)| has_committed(&seen, voters, leader, *goal.get_or_insert(leader.last)));
+        if commits || has_advanced(&seen, voters, &mut first) {
+            return None;
         }
         if is_last {
-            return false;
+            // An engine that is too busy to answer shows no standstill.
+            let mut responding = own.filter(|one| voters.contains(&one.member));
+            let is_complete: bool = responding.all(|one| seen.replicas.contains_key(&one.member.replica));
+            return is_complete.then_some(seen);
         }
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// Whether a voter has got further than when it was `first` seen. One that lacks space only starts over and over.
+fn has_advanced(seen: &Survey, voters: &[Member], first: &mut BTreeMap<ReplicaId, Position>) -> bool {
+    voters.iter().any(|voter| {
+        let status: Option<&api::ReplicaStatus> = seen.replicas.get(&voter.replica);
+        status.filter(|own| own.lacking_bytes == 0).is_some_and(|own| {
+            let now: Position = (own.committed, own.catch_up.map_or(0, |it| it.staged_blocks));
+            now > *first.entry(voter.replica).or_insert(now)
+        })
+    })
 }
 
 /// Whether the leader has committed the entry at `goal`, and a quorum that follows it has that entry.
@@ -58,7 +79,6 @@ fn has_committed(seen: &Survey, voters: &[Member], leader: &api::ReplicaStatus, 
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::ids::ReplicaId;
     use cairn_api::status::MemberRole;
     use cairn_catalogue::samples::{disk, node};
 
@@ -93,5 +113,28 @@ mod tests {
             ..level
         };
         assert!(!commits(50, hung));
+    }
+
+    #[test]
+    fn a_voter_advances_by_commits_or_a_transfer_that_fits() {
+        let voters = [Member::data(ReplicaId(1), node(1), disk(1))];
+        let mut first = BTreeMap::new();
+        let mut advances = |committed: u64, last: u64, staged_blocks: u64, lacking_bytes: u64| {
+            let own = api::ReplicaStatus {
+                catch_up: Some(api::CatchUp {
+                    staged_blocks,
+                    ..Default::default()
+                }),
+                lacking_bytes,
+                ..status(MemberRole::Follower, 2, committed, last)
+            };
+            let mut seen = Survey::default();
+            seen.replicas.insert(ReplicaId(1), own);
+            has_advanced(&seen, &voters, &mut first)
+        };
+        assert!(!advances(20, 20, 5, 0));
+        assert!(!advances(20, 30, 5, 0), "its entries are not committed");
+        assert!(!advances(20, 20, 6, 4096), "it lacks space");
+        assert!(advances(20, 20, 6, 0) && advances(21, 21, 0, 0));
     }
 }

@@ -124,17 +124,20 @@ async fn choose<'a>(
     found: &'a [Remains],
     from: Option<NodeId>,
 ) -> Result<(&'a Remains, Option<String>), Status> {
-    match salvage::choose(catalogue, volume, found, from) {
-        Err(Unsalvageable::HasQuorum { name, nodes }) if !commits::watch(engine, catalogue, volume, found).await => {
-            let stall: String = format!(
-                "A quorum responds, on {nodes}, but has committed nothing for {} s. That may pass: see `cairn volume explain {name}`.",
-                commits::WATCHED_FOR.as_secs()
-            );
-            let chosen: &Remains = salvage::choose_survivor(catalogue, volume, found, from).map_err(rejected)?;
-            Ok((chosen, Some(stall)))
-        }
-        chosen => Ok((chosen.map_err(rejected)?, None)),
-    }
+    let (name, nodes): (String, String) = match salvage::choose(catalogue, volume, found, from) {
+        Err(Unsalvageable::HasQuorum { name, nodes }) => (name, nodes),
+        chosen => return Ok((chosen.map_err(rejected)?, None)),
+    };
+    let Some(seen) = commits::standstill(engine, catalogue, volume, found).await else {
+        return Err(rejected(Unsalvageable::HasQuorum { name, nodes }));
+    };
+    let lacks_space = |replica: ReplicaId| seen.replicas.get(&replica).is_some_and(|own| own.lacking_bytes > 0);
+    let chosen: &Remains = salvage::choose_in_stalled(catalogue, volume, found, from, lacks_space).map_err(rejected)?;
+    let stall: String = format!(
+        "A quorum responds, on {nodes}, but has committed nothing for {} s. That may pass: see `cairn volume explain {name}`.",
+        commits::WATCHED_FOR.as_secs()
+    );
+    Ok((chosen, Some(stall)))
 }
 
 /// What [`salvage::consequences`] does not know: the survivor's present state, and the snapshots that are cancelled here.
