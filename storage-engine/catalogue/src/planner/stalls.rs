@@ -22,8 +22,10 @@ use crate::observation::{Observation, ReplicaReport};
 const WITH_CAUSE: Duration = Duration::from_secs(20);
 /// The same without a known cause, if no other work has advanced on its disks either.
 const WITHOUT_CAUSE: Duration = Duration::from_secs(60);
-/// The same for work that may be waiting for its turn, or for a comparison.
+/// The same for work that may be waiting for its turn, for the limit on rebuilds, or for a comparison.
 const LONGEST: Duration = Duration::from_secs(600);
+/// That is extended by a second for so much of the volume, since a comparison or a resumed transfer walks its whole map.
+const WALKED_BYTES_PER_S: u64 = 1 << 30;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Key {
@@ -48,6 +50,8 @@ struct Work {
 pub(super) struct Stalls {
     /// The highest progress of each, and when it was reached. A transfer that starts over does not advance.
     all: BTreeMap<(GroupId, Key), (Progress, Duration)>,
+    /// The progress of each at the last poll. A transfer that has resumed counts from 0 again, and is not idle meanwhile.
+    polled: BTreeMap<(GroupId, Key), Progress>,
     /// When work from or to each disk last advanced.
     advanced: BTreeMap<DiskId, Duration>,
 }
@@ -99,16 +103,21 @@ impl Stalls {
         now: Duration,
     ) -> BTreeMap<GroupId, String> {
         let before: BTreeMap<(GroupId, Key), (Progress, Duration)> = std::mem::take(&mut self.all);
+        let polled: BTreeMap<(GroupId, Key), Progress> = std::mem::take(&mut self.polled);
         self.advanced.retain(|_, at| now < *at + WITHOUT_CAUSE);
         let mut standing: Vec<(Group<'_>, Work, Duration)> = Vec::new();
         for group in catalogue.groups() {
             for work in work_of(seen, &group) {
+                if polled
+                    .get(&(group.id, work.key))
+                    .is_some_and(|last| *last < work.progress)
+                {
+                    self.advanced
+                        .extend(disks_of(seen, &group, &work).map(|disk| (disk, now)));
+                }
+                self.polled.insert((group.id, work.key), work.progress);
                 let state: (Progress, Duration) = match before.get(&(group.id, work.key)).copied() {
-                    Some(known) if known.0 < work.progress => {
-                        self.advanced
-                            .extend(disks_of(seen, &group, &work).map(|disk| (disk, now)));
-                        (work.progress, now)
-                    }
+                    Some(known) if known.0 < work.progress => (work.progress, now),
                     Some(known) if is_told_otherwise(catalogue, seen, &group, &work) => (known.0, now),
                     known => known.unwrap_or((work.progress, now)),
                 };
@@ -121,8 +130,10 @@ impl Stalls {
         }
         let told = |(group, work, still): (Group<'_>, Work, Duration)| {
             let may_queue: bool = work.progress.0 >= Some(MoveStep::Switch)
+                || matches!(work.key, Key::Join(_)) && catalogue.rebuilds().bytes_per_s.is_some()
                 || disks_of(seen, &group, &work).any(|disk| self.advanced.contains_key(&disk));
-            let is_overdue: bool = still >= if may_queue { LONGEST } else { WITHOUT_CAUSE };
+            let walk = Duration::from_secs(group.volume.map_or(0, |volume| volume.size_bytes) / WALKED_BYTES_PER_S);
+            let is_overdue: bool = still >= if may_queue { LONGEST + walk } else { WITHOUT_CAUSE };
             let why: String = cause(catalogue, seen, &group, &work)
                 .or_else(|| unexplained(catalogue, seen, &group).filter(|_| is_overdue))?;
             Some((

@@ -6,9 +6,10 @@ use cairn_api::ids::GroupId;
 
 use super::witnesses::with_spare;
 use super::{GIB, Scene};
-use crate::Command;
 use crate::observation::{Observation, ReplicaReport, ReplicaRole};
-use crate::tests::fixtures::move_replica;
+use crate::samples::add_volume;
+use crate::tests::fixtures::{advance_move, move_replica};
+use crate::{Command, MaintenanceCommand, MoveStep};
 
 const VOLUME: GroupId = GroupId::FIRST_VOLUME;
 
@@ -60,6 +61,37 @@ fn a_move_is_reported_from_when_it_stands_still_until_it_advances() {
     assert_ne!(scene.stalled_after(60, 3), "", "starting over is no progress");
     scene.end_moves();
     assert_eq!(scene.stalled_after(1, 3), "");
+}
+
+#[test]
+fn a_transfer_that_resumes_is_reported_only_if_it_never_gets_further() {
+    let mut scene = moving();
+    assert_eq!(scene.stalled_after(0, 1000), "");
+    for progress in 0..60 {
+        assert_eq!(scene.stalled_after(10, progress), "");
+    }
+    assert_ne!(scene.stalled_after(10, 60), "");
+}
+
+#[test]
+fn a_limit_on_rebuilds_and_the_comparison_of_a_large_volume_get_their_time() {
+    let mut scene = moving();
+    scene.run(MaintenanceCommand::SetRebuilds {
+        bytes_per_s: Some(1 << 20),
+        is_paused: None,
+    });
+    scene.assert_stalls(601, "makes no progress");
+
+    let mut scene = Scene::new(4, &[]);
+    add_volume(&mut scene.catalogue, "large", 8192 * GIB, &[1, 2, 3]);
+    scene.made();
+    let replica = scene.catalogue.volumes[&VOLUME].replicas[2].id;
+    scene.run(move_replica(VOLUME, replica, 4));
+    let joining = scene.catalogue.moves().next().unwrap().1.joining.replica;
+    for step in [MoveStep::Join, MoveStep::CatchUp, MoveStep::Switch] {
+        scene.run(advance_move(VOLUME, joining, step, scene.catalogue.applied));
+    }
+    scene.assert_stalls(600 + 8192, "makes no progress");
 }
 
 #[test]
