@@ -33,8 +33,8 @@ pub(super) async fn standstill(
     volume: &VolumeRecord,
     found: &[Remains],
 ) -> Option<Survey> {
-    let own = found.iter().filter(|one| one.spec.group == volume.group);
-    let voters: &[Member] = &own.clone().max_by_key(|one| one.recency())?.voters;
+    let own: Vec<&Remains> = found.iter().filter(|one| one.spec.group == volume.group).collect();
+    let voters: &[Member] = &own.iter().max_by_key(|one| one.recency())?.voters;
     let (end, mut goal): (Instant, Option<u64>) = (Instant::now() + WATCHED_FOR, None);
     let mut first: BTreeMap<ReplicaId, Position> = BTreeMap::new();
     loop {
@@ -48,7 +48,7 @@ pub(super) async fn standstill(
         }
         if is_last {
             // An engine that is too busy to answer shows no standstill.
-            let mut responding = own.filter(|one| voters.contains(&one.member));
+            let mut responding = own.iter().filter(|one| voters.contains(&one.member));
             let is_complete: bool = responding.all(|one| seen.replicas.contains_key(&one.member.replica));
             return is_complete.then_some(seen);
         }
