@@ -107,7 +107,8 @@ fn may_return(targets: &Targets<'_>, member: &Member, witness: &Member) -> bool 
 /// The command with which a user confirms the loss of the member's disk. A node that answers cannot be removed.
 fn confirmation(targets: &Targets<'_>, member: &Member) -> String {
     let mut reports = targets.seen.nodes.iter();
-    if reports.any(|own| own.node == member.node && own.disks.is_ok()) {
+    // A disk that still serves is lost only in a forecast, with its node.
+    if !targets.seen.serves(member.disk) && reports.any(|own| own.node == member.node && own.disks.is_ok()) {
         format!("cairn disk remove {}", member.disk.whole())
     } else {
         format!("cairn cluster remove {}", targets.catalogue.node_name(member.node))
