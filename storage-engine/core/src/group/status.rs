@@ -61,7 +61,7 @@ impl Group {
             mirrored: self.map.mirrored().map(|entry| entry.index),
             witness_index_blocks: self.map.witness_index_bytes() * INDEX_CHARGE / BLOCK_BYTES,
             emptied: self.witnessing.emptied(&self.node, self.members.applied()),
-            is_witness_full: self.witnessing.is_witness_full(context.now),
+            is_witness_full: self.witnessing.keeps_clients_waiting(context.now),
             matched: if self.is_leader() {
                 others.map(matched).collect()
             } else {

@@ -78,11 +78,11 @@ fn assert_contains(cluster: &mut Cluster, spec: &GroupSpec, byte: u8) {
     }
 }
 
-/// Checks that a full witness is reported and keeps its vote, and then lets the volume go on alone.
-fn go_alone(cluster: &mut Cluster, group: GroupId) {
+/// Checks that a full witness keeps its vote, and is reported only if somebody waits. Then lets the volume go on alone.
+fn go_alone(cluster: &mut Cluster, group: GroupId, is_awaited: bool) {
     let status = cluster.status(0, group);
     assert!(
-        status.is_witness_full && status.membership.voters.len() == 3,
+        status.is_witness_full == is_awaited && status.membership.voters.len() == 3,
         "{status:?}"
     );
     cluster.start_command(0, Command::SetAloneVolumes([group].into()));
@@ -107,7 +107,7 @@ fn revert_that_fills_the_witness() -> (Cluster, GroupSpec) {
 #[test]
 fn a_revert_that_fills_the_witness_goes_on_alone() {
     let (mut cluster, spec) = revert_that_fills_the_witness();
-    go_alone(&mut cluster, VOLUME);
+    go_alone(&mut cluster, VOLUME, true);
     cluster.run(Duration::from_secs(20));
     assert!(cluster.status(0, VOLUME).holder.is_nobody());
     assert_contains(&mut cluster, &spec, 1);
@@ -132,7 +132,7 @@ fn flattening_that_the_witness_stops_goes_on_alone() {
     let clone = with_witness(&mut cluster, OTHER, Some(base));
     cluster.crash(1);
     cluster.run(Duration::from_secs(10));
-    go_alone(&mut cluster, OTHER);
+    go_alone(&mut cluster, OTHER, false);
     cluster.run(Duration::from_secs(20));
     assert_eq!(cluster.status(0, OTHER).base, None);
     assert_contains(&mut cluster, &clone, 1);
@@ -153,7 +153,7 @@ fn a_restore_that_the_witness_stops_goes_on_alone() {
     };
     let chunks = spec.size_blocks / CHUNK_BLOCKS;
     let stopped = (0..chunks).find(|chunk| !supply(&mut cluster, *chunk)).unwrap();
-    go_alone(&mut cluster, VOLUME);
+    go_alone(&mut cluster, VOLUME, false);
     assert!((stopped..chunks).all(|chunk| (0..100).any(|_| supply(&mut cluster, chunk))));
     assert_contains(&mut cluster, &spec, 1);
 }

@@ -9,7 +9,8 @@
 //! | a restore, for a reader that waits | half of that | nothing |
 //! | a restore otherwise, flattening | a quarter | [`background_reserve_blocks`] of each share |
 //!
-//! Whoever is stopped by the witness marks it as full. That is reported, and lets a volume go on alone if it may.
+//! Whoever is stopped by the witness marks it as full, which lets a volume go on alone if it may. That is not reported
+//! for a copy in the background, since the volume still serves.
 
 use cairn_api::block::BlockError;
 use cairn_api::history::Revert;
@@ -133,7 +134,8 @@ impl Group {
         // A copy waits for a data replica that is only slow. It is not worth that replica's demotion.
         let data_voters = self.members.applied().data_voters();
         if part.is_none() || data_voters.filter(|voter| self.is_live(context, voter.replica)).count() < 2 {
-            self.witnessing.note_full(context.now);
+            let is_awaited: bool = part != Some(BACKGROUND_WITNESS_PART);
+            self.witnessing.note_full(context.now, is_awaited);
         }
         true
     }

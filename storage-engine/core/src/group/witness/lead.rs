@@ -60,8 +60,10 @@ pub(super) struct Mirroring {
     lacking: Vec<ReplicaId>,
     /// An upper bound of the entries that were committed under an earlier membership.
     pub(super) settled: u64,
-    /// Until then writes count as waiting for the witness's space.
+    /// Until then payload counts as waiting for the witness's space.
     full_until: Timestamp,
+    /// The same for payload that somebody waits for, unlike a copy in the background.
+    awaited_until: Timestamp,
     /// A data voter that has asked to be demoted.
     pub(super) asking: Option<ReplicaId>,
     /// The followers whose last heartbeat response showed that they have no committed entry.
@@ -148,6 +150,7 @@ impl Witnessing {
                 lacking: Vec::new(),
                 settled: log.last_index(),
                 full_until: Timestamp::default(),
+                awaited_until: Timestamp::default(),
                 asking: None,
                 empty: Vec::new(),
                 room_blocks_max: 0,
@@ -300,13 +303,22 @@ impl Witnessing {
     }
 
     /// Records that payload has to wait for space on the witness.
-    pub(in crate::group) fn note_full(&mut self, now: Timestamp) {
+    pub(in crate::group) fn note_full(&mut self, now: Timestamp, is_awaited: bool) {
         if let Some(mirroring) = &mut self.mirroring {
             mirroring.full_until = now.after(FULL_FOR);
+            if is_awaited {
+                mirroring.awaited_until = mirroring.full_until;
+            }
         }
     }
 
-    /// Whether writes have recently waited for space on the witness.
+    /// Whether a client or a revert has recently waited for space on the witness.
+    pub(in crate::group) fn keeps_clients_waiting(&self, now: Timestamp) -> bool {
+        let mirroring: Option<&Mirroring> = self.mirroring.as_deref();
+        mirroring.is_some_and(|mirroring| mirroring.sends_payload && now < mirroring.awaited_until)
+    }
+
+    /// Whether any payload has recently waited for space on the witness.
     pub(in crate::group) fn is_witness_full(&self, now: Timestamp) -> bool {
         let mirroring: Option<&Mirroring> = self.mirroring.as_deref();
         mirroring.is_some_and(|mirroring| mirroring.sends_payload && now < mirroring.full_until)
