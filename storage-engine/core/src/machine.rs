@@ -139,11 +139,11 @@ impl Core {
         }
     }
 
-    /// A core with a seeded bug, to check that the simulator detects it.
+    /// A core with seeded bugs, to check that the simulator detects them.
     #[cfg(feature = "mutations")]
-    pub fn with_mutation(config: CoreConfig, mutation: Option<crate::mutation::Mutation>) -> Self {
+    pub fn with_mutations(config: CoreConfig, mutations: impl Iterator<Item = crate::mutation::Mutation>) -> Self {
         Self {
-            seeded: Seeded::with(mutation),
+            seeded: Seeded::with(mutations),
             ..Self::new(config)
         }
     }
@@ -687,6 +687,7 @@ impl Running {
 
     fn written(&mut self, io: IoId, result: Result<(), DiskFault>) {
         self.context.latency.ended(true, io, self.context.now);
+        self.context.io.end_write(io);
         if let Err(fault) = result
             && !mutated!(self.context.seeded, FailedFlushTrusted)
         {

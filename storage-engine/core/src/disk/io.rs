@@ -29,6 +29,8 @@ pub(crate) struct Io {
     numbers: IoNumbers,
     /// The reads in flight, by I/O id.
     reads: Ring<ReadPurpose>,
+    /// The writes in flight outside the log, with their offsets.
+    writes: Vec<(IoId, u64)>,
 }
 
 impl Io {
@@ -37,6 +39,7 @@ impl Io {
             effects: Vec::new(),
             numbers,
             reads: Ring::new(),
+            writes: Vec::new(),
         }
     }
 
@@ -62,7 +65,17 @@ impl Io {
     pub(crate) fn write(&mut self, offset: u64, buffers: Vec<Bytes>) -> IoId {
         let io: IoId = self.numbers.next();
         self.effects.push(Effect::Write { io, offset, buffers });
+        self.writes.push((io, offset));
         io
+    }
+
+    pub(crate) fn end_write(&mut self, io: IoId) {
+        self.writes.retain(|(other, _)| *other != io);
+    }
+
+    /// Whether a write outside the log that begins at `offset` is in flight.
+    pub(crate) fn is_writing_at(&self, offset: u64) -> bool {
+        self.writes.iter().any(|(_, other)| *other == offset)
     }
 
     pub(super) fn read(&mut self, offset: u64, length: u32, purpose: ReadPurpose) {

@@ -201,6 +201,8 @@ fn replace(context: &mut DiskContext, offset: u64, fault: &DiskFault) {
     let is_header: bool = offset == context.config.geometry.segment_offset(segment);
     if retire_if_free(context, segment) {
         tracing::warn!(disk = %context.config.disk, offset, %fault, "an unused block is unreadable: overwriting its segment");
+    } else if is_header && context.io.is_writing_at(offset) {
+        // The segment has just been taken, and its first write replaces the header. The next round reads that.
     } else if is_header && context.segments.role(segment) != Role::Free {
         tracing::warn!(disk = %context.config.disk, offset, %fault, "the header of a segment is unreadable: overwriting it");
         context.clear_header(segment);
