@@ -192,10 +192,6 @@ impl Group {
                 let account = self.attachment.account_for(&self.map, snapshot);
                 context.reply(self.spec.group, origin, GatewayResult::Account(account.into()));
             }
-            // A gateway that times out asks again, so replies would pile up in front of a slow link.
-            Query::Blocks { .. } if matches!(origin, Origin::Peer(disk, _) if context.is_link_full(disk)) => {
-                context.reply(self.spec.group, origin, GatewayResult::Retry);
-            }
             Query::Blocks { .. } if origin.is_background() => {
                 let group: GroupId = self.spec.group;
                 if context.latency.is_stalled(context.now) {
@@ -203,7 +199,7 @@ impl Group {
                 }
                 context.background.push(MapRead { group, origin, query }, context.now);
             }
-            // Likewise, repeated reads would pile up in front of a stalled disk.
+            // Repeated reads would pile up in front of a stalled disk.
             Query::Blocks { .. } if context.reading.waiting() > 0 && context.latency.is_stalled(context.now) => {
                 context.reply(self.spec.group, origin, GatewayResult::Retry);
             }
@@ -282,6 +278,10 @@ impl Group {
             return context.reply(self.spec.group, read.origin, GatewayResult::Retry);
         }
         let result = match shown {
+            // A gateway that times out asks again, so replies would pile up in front of a slow link.
+            Ok(ReadAnswer::Blocks(_)) if matches!(read.origin, Origin::Peer(disk, _) if context.is_link_full(disk)) => {
+                GatewayResult::Retry
+            }
             Ok(ReadAnswer::Blocks(found)) => {
                 if let Some(refusal) = self.demand.refuse(&found, context.now) {
                     return context.reply(self.spec.group, read.origin, refusal);
