@@ -5,7 +5,7 @@
 macro_rules! mutated {
     ($name:ident) => {{
         #[cfg(feature = "mutations")]
-        let is_seeded = $crate::mutation::SEEDED.get() == Some($crate::mutation::Mutation::$name);
+        let is_seeded = $crate::mutation::SEEDED.with_borrow(|all| all.contains(&$crate::mutation::Mutation::$name));
         #[cfg(not(feature = "mutations"))]
         let is_seeded = false;
         is_seeded
@@ -56,6 +56,6 @@ pub enum Mutation {
 
 #[cfg(feature = "mutations")]
 thread_local! {
-    /// The bug that is injected on this thread. A simulated cluster runs on a single thread.
-    pub static SEEDED: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
+    /// The bugs that are injected on this thread. A simulated cluster runs on a single thread.
+    pub static SEEDED: std::cell::RefCell<Vec<Mutation>> = const { std::cell::RefCell::new(Vec::new()) };
 }

@@ -1,9 +1,9 @@
-//! Mutation testing: realistic bugs that a test can switch on one at a time, to verify that the simulator detects each of them.
+//! Mutation testing: realistic bugs that a test can switch on, to verify that the simulator detects each of them.
 //!
 //! The list exists only with the crate's feature `mutations`, which no engine enables, and in the crate's own tests. Without the
 //! feature, [`mutated`] is the constant `false`, and the branches that it guards are compiled out.
 //!
-//! A mutation belongs to one core ([`crate::Core::with_mutation`]). So simulations in one process do not affect each other, and a
+//! A mutation belongs to one core ([`crate::Core::with_mutations`]). So simulations in one process do not affect each other, and a
 //! cluster can have one faulty member among correct ones.
 #![cfg_attr(
     not(feature = "mutations"),
@@ -29,21 +29,24 @@ macro_rules! mutated {
 }
 pub(crate) use mutated;
 
-/// The seeded bug of a core, if it has one. Zero-sized without the `mutations` feature.
+/// The seeded bugs of a core. Zero-sized without the `mutations` feature.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Seeded {
     #[cfg(feature = "mutations")]
-    mutation: Option<Mutation>,
+    mutations: u128,
 }
 
 #[cfg(feature = "mutations")]
 impl Seeded {
-    pub(crate) const fn with(mutation: Option<Mutation>) -> Self {
-        Self { mutation }
+    pub(crate) fn with(mutations: impl Iterator<Item = Mutation>) -> Self {
+        const { assert!(Mutation::ALL.len() <= u128::BITS as usize) };
+        Self {
+            mutations: mutations.fold(0, |all, mutation| all | 1 << mutation as u32),
+        }
     }
 
-    pub(crate) fn has(self, mutation: Mutation) -> bool {
-        self.mutation == Some(mutation)
+    pub(crate) const fn has(self, mutation: Mutation) -> bool {
+        self.mutations >> mutation as u32 & 1 == 1
     }
 }
 

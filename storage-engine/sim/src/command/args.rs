@@ -59,7 +59,7 @@ pub(crate) struct Arguments {
     #[arg(long, requires = "mutants")]
     pub(crate) known: bool,
 
-    /// Only this seeded fault; with --seed, in that run.
+    /// Only these seeded faults, with commas between them; with --seed, one, in that run.
     #[cfg(feature = "mutations")]
     #[arg(long, value_name = "NAME")]
     pub(crate) mutant: Option<String>,

@@ -143,16 +143,34 @@ impl ScenarioRun<'_> {
             return Some(Obstacle::ReplicaDoesNotFit);
         }
         let work: Option<Work> = self.work(volume);
-        for (node, state) in voters.iter().zip(&states) {
+        if let Some(full) = self.full_disk(volume, (&voters, &states), healed < members.voters.len()) {
+            return Some(full);
+        }
+        // A clone reads through its source.
+        let base: Option<Base> = self.volumes[volume]
+            .created
+            .base
+            .filter(|_| work == Some(Work::Flatten));
+        self.obstacle(self.volume_of(base?.group)?)
+    }
+
+    /// What the disks of these voters, which have these states, are too full for.
+    fn full_disk(
+        &mut self,
+        volume: usize,
+        (voters, states): (&[usize], &[GroupStatus]),
+        is_degraded: bool,
+    ) -> Option<Obstacle> {
+        let work: Option<Work> = self.work(volume);
+        for (node, state) in voters.iter().zip(states) {
             let space: SpaceStatus = self.cluster.space_of(*node);
             let is_full: bool =
                 space.used_blocks() + space.transfer_blocks + FULL_WITHIN_BLOCKS > space.capacity_blocks;
             let is_witness: bool = state.mirrored.is_some();
             let waits: bool = states.iter().any(|state| state.is_witness_full) && !self.volumes[volume].plan.goes_alone;
             // Copying in the background leaves most of a witness to the clients.
-            let yields: bool = matches!(work, Some(Work::Restore | Work::Flatten))
-                && healed < members.voters.len()
-                && self.scenario.has_small_disks();
+            let yields: bool =
+                matches!(work, Some(Work::Restore | Work::Flatten)) && is_degraded && self.scenario.has_small_disks();
             if is_witness && (waits && is_full || yields) {
                 return Some(Obstacle::WitnessFull);
             }
@@ -164,11 +182,6 @@ impl ScenarioRun<'_> {
                 return Some(Obstacle::DiskFull);
             }
         }
-        // A clone reads through its source.
-        let base: Option<Base> = self.volumes[volume]
-            .created
-            .base
-            .filter(|_| work == Some(Work::Flatten));
-        self.obstacle(self.volume_of(base?.group)?)
+        None
     }
 }

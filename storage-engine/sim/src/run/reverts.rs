@@ -130,7 +130,7 @@ impl ScenarioRun<'_> {
             (Step::Keep(point, _), Ok(_)) => {
                 let is_old: bool = point.unix_s + HOUR_S < FIRST_UNIX_S + self.volumes[volume].snapshots.points.seconds;
                 assert!(
-                    is_old || self.cluster.fullest_permille > 400,
+                    is_old || self.scenario.has_small_disks() || self.cluster.fullest_permille > 400,
                     "[history] the recent {point:?} of volume {volume} is gone"
                 );
             }

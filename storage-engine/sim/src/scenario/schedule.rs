@@ -189,6 +189,13 @@ fn draw_fault(rng: &mut Rng, scenario: &Scenario, kind: Kind) -> Fault {
             spared: rng.chance(35).then_some(node),
             is_unreadable: rng.chance(40),
         },
+        _ => draw_operation(rng, node, kind).unwrap_or_else(|| draw_ambush(rng, (volume, node, to), kind)),
+    }
+}
+
+/// What an operator asks of the planner.
+fn draw_operation(rng: &mut Rng, node: Target, kind: Kind) -> Option<Fault> {
+    Some(match kind {
         Kind::RemoveDisk => Fault::RemoveDisk { node },
         Kind::ChangePool => Fault::ChangePool { node },
         Kind::Blind => Fault::Blind { node },
@@ -199,8 +206,8 @@ fn draw_fault(rng: &mut Rng, scenario: &Scenario, kind: Kind) -> Fault {
         Kind::AddNode => Fault::AddNode,
         Kind::AddVolume => Fault::AddVolume,
         Kind::ChangeVolume => Fault::ChangeVolume,
-        _ => draw_ambush(rng, (volume, node, to), kind),
-    }
+        _ => return None,
+    })
 }
 
 fn draw_ambush(rng: &mut Rng, (volume, node, to): (usize, Target, usize), kind: Kind) -> Fault {
