@@ -103,7 +103,7 @@ impl Advance {
 }
 
 /// Adds to an error that the volume may have changed, so that neither a person nor a script takes it for a refusal.
-fn unfinished(error: CliError, state: &str, name: &str, to: &str, undo: &str) -> CliError {
+fn unfinished(mut error: CliError, state: &str, name: &str, to: &str, undo: &str) -> CliError {
     let kind: Kind = match error.kind {
         Kind::Unavailable | Kind::Conflict => error.kind,
         _ => Kind::Incomplete,
@@ -115,13 +115,9 @@ fn unfinished(error: CliError, state: &str, name: &str, to: &str, undo: &str) ->
              with `cairn volume revert {name} --cancel`"
         ),
     };
-    let what: String = format!("{}; the revert of volume '{name}' {state}", error.what);
-    CliError {
-        kind,
-        what,
-        remedy,
-        ..error
-    }
+    error.what = format!("{}; the revert of volume '{name}' {state}", error.what);
+    (error.kind, error.remedy) = (kind, remedy);
+    error
 }
 
 /// Whether the existing volume `there` cannot be the preview. For a target that is a snapshot already, which may have

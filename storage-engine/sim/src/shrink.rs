@@ -56,7 +56,7 @@ pub fn to_json(scenario: &Scenario) -> String {
         object
             .as_object_mut()
             .unwrap()
-            .retain(|field, own| *own != defaults[field])
+            .retain(|field, own| *own != defaults[field]);
     };
     let mut value: Value = value_of(scenario);
     for volume in value["volumes"].as_array_mut().unwrap() {

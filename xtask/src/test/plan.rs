@@ -52,7 +52,7 @@ pub(super) const IGNORED: [&str; 10] = [
 pub(super) const CHECKS: &[Check] = &[
     check(First, Part::Format, "format", Command(commands::format)).quick(),
     check(First, Part::Tidy, "tidy", Command(commands::tidy)).starts(&[TIDY]).quick(),
-    suite(First, Part::Faults, "kill, stop, restart", "faults", 76),
+    suite(First, Part::Faults, "kill, stop, restart", "faults", 76).filter(&["--skip", "throttled_volumes"]),
     suite(First, Part::Encryption, "encrypted volumes", "encryption", 4),
     suite(First, Part::Snapshots, "snapshots", "snapshots", 15),
     check(First, Part::Unit, "unit and property tests", Unit(1300)).needs(&[Need::Clients]).quick(),
@@ -76,6 +76,8 @@ pub(super) const CHECKS: &[Check] = &[
         .load(Slots(3)).needs(&[Need::Clients, Need::VirtualMachines]).starts(WITH_DRIVER).reads(&[]),
     suite(Rest, Part::Iscsi, "iSCSI initiators", "iscsi", 10)
         .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Initiators]).reads(&["docs/operations"]),
+    suite(Rest, Part::Faults, "NBD and iSCSI beside throttled volumes", "faults", 1)
+        .filter(&["throttled_volumes"]).needs(&[Need::Clients, Need::Initiators]),
     suite(Rest, Part::Nfs, "shared filesystems", "nfs", 4)
         .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Ganesha, Need::PreviousRelease]).starts(WITH_DRIVER).reads(&[]),
     suite(Rest, Part::Upgrade, "upgrade from the previous release", "upgrade", 8)

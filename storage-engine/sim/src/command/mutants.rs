@@ -97,9 +97,11 @@ fn convict(
         return;
     };
     if let [(name, _)] = suspects {
-        survivors.lock().unwrap().retain(|(other, _)| other != name);
         let line: &str = message.lines().next().unwrap_or_default();
-        return println!("{name:<30} {check:?} (seed {}): {line:.90}", scenario.seed);
+        for _ in survivors.lock().unwrap().extract_if(.., |(other, _)| other == name) {
+            println!("{name:<30} {check:?} (seed {}): {line:.90}", scenario.seed);
+        }
+        return;
     }
     for half in suspects.chunks(suspects.len().div_ceil(2)) {
         convict(scenario, half, survivors, holds);

@@ -91,7 +91,7 @@ impl ScenarioRun<'_> {
             }
             Fate::Isolated(direction) => self.partition(&[node], direction, FOR_GOOD),
             Fate::PoweredOff | Fate::Paused | Fate::Emptied { .. } => {
-                self.partition(&[node], Direction::Both, FOR_GOOD)
+                self.partition(&[node], Direction::Both, FOR_GOOD);
             }
         }
     }

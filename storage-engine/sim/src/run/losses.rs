@@ -229,7 +229,7 @@ impl ScenarioRun<'_> {
             1 => {
                 places = (0..geometry.segment_count)
                     .map(|segment| geometry.segment_offset(segment))
-                    .collect()
+                    .collect();
             }
             // The page of an evicted leaf is its only copy.
             _ if self.scenario.map_bytes_max > 0 => places = vec![ANCHOR_OFFSETS[self.rng.pick(2)]],

@@ -78,7 +78,7 @@ impl ScenarioRun<'_> {
             let kept: &[Kept] = &self.volumes[volume].snapshots.kept;
             let target: SnapshotId = kept.get(self.rng.pick(kept.len().max(1)))?.id;
             let Some(undo) = self.next_snapshot(volume) else {
-                self.volumes[volume].snapshots.points.revert = Some(place).filter(|_| !self.is_healing);
+                self.volumes[volume].snapshots.points.revert = (!self.is_healing).then_some(place);
                 return None;
             };
             self.close_users(volume);
@@ -113,7 +113,7 @@ impl ScenarioRun<'_> {
         match (step, answer) {
             // It has ended. An earlier cancellation, whose reply was lost, may have been what ended.
             (Step::Revert(revert, Stage::Cancel), Err(CommandError::Refused(_))) => {
-                self.reset(volume, &revert, &[revert.target, revert.undo])
+                self.reset(volume, &revert, &[revert.target, revert.undo]);
             }
             (step, Err(_)) => return Some(step),
             (Step::Take(point, op), Ok(_)) => {

@@ -118,7 +118,7 @@ impl ScenarioRun<'_> {
     /// The id of a volume's next snapshot; `None` if it may have none yet, or the catalogue has to assign one first.
     pub(super) fn next_snapshot(&mut self, volume: usize) -> Option<SnapshotId> {
         let own = &self.volumes[volume];
-        let number: u64 = Some(own.snapshots.count + 1).filter(|_| own.plan.snapshots && own.restore.is_none())?;
+        let number: u64 = (own.plan.snapshots && own.restore.is_none()).then_some(own.snapshots.count + 1)?;
         let id: SnapshotId = match self.scenario.planner {
             Some(_) => self.snapshot_in_catalogue(volume, number)?,
             None => SnapshotId(number),

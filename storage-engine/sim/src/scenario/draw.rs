@@ -19,7 +19,7 @@ type VolumeFeature = (u64, fn(&mut Rng, &mut VolumePlan));
 
 const VOLUME_FEATURES: [VolumeFeature; 5] = [
     (30, |rng, volume| {
-        (volume.witness, volume.goes_alone) = (volume.members.len() == 3, rng.chance(50))
+        (volume.witness, volume.goes_alone) = (volume.members.len() == 3, rng.chance(50));
     }),
     (35, |_, volume| volume.encrypted = true),
     (30, |_, volume| (volume.snapshots, volume.clones) = (true, true)),
