@@ -174,6 +174,10 @@ impl Group {
     /// Hibernates if the followers' disks send heartbeats that allow it, and requests such heartbeats otherwise.
     #[cold]
     fn hibernate_with_followers(&mut self, context: &mut DiskContext) {
+        // Only a tick lets the volume go on alone.
+        if self.witnessing.is_witness_full(context.now) {
+            return;
+        }
         let others: Vec<Member> = self
             .members
             .applied()
