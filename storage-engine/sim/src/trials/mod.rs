@@ -1,6 +1,7 @@
 //! Short directed tests on clusters of their own, for what a scenario's cluster cannot show. A scenario may end with one.
 
 mod pages;
+mod placeholder;
 mod salvage;
 mod sizes;
 
@@ -14,6 +15,8 @@ use crate::run::Watch;
 pub enum Trial {
     /// A power failure in a long write.
     Pages,
+    /// A lost block is verified and reverted to.
+    Placeholder,
     /// A volume is salvaged, and its old replicas return.
     Salvage,
     /// A group wanders through all sizes.
@@ -30,6 +33,7 @@ impl Trial {
             40..70 => Self::Sizes,
             70..90 => Self::Efficiency(0),
             90..96 => Self::Efficiency(rng.pick(capped::TRIALS.len())),
+            96..99 => Self::Placeholder,
             _ => return None,
         })
     }
@@ -37,6 +41,7 @@ impl Trial {
     pub(crate) fn run(self, seed: u64, watch: Watch) {
         match self {
             Self::Pages => pages::check(seed, watch.mutant),
+            Self::Placeholder => placeholder::check(seed, watch.mutant),
             Self::Salvage => salvage::check(seed, watch.mutant),
             Self::Sizes => sizes::check(seed, watch.mutant),
             Self::Efficiency(place) => capped::judge(seed, place, watch),

@@ -174,7 +174,7 @@ impl ScenarioRun<'_> {
     }
 
     /// A volume has its stored pool and count, the meta group the size that the living machines allow, and each as many zones as it can.
-    fn keeps_promises(&self, group: &Group<'_>) -> bool {
+    fn keeps_promises(&self, group: &Group<'_>, has_donors: bool) -> bool {
         let catalogue = self.catalogue();
         let pool: Option<&str> = group.volume.map(|volume| catalogue.pool_of(volume));
         let takes =
@@ -191,7 +191,8 @@ impl ScenarioRun<'_> {
             .map(|member| self.number(member.node) % self.plane.zones)
             .collect();
         // The balance leaves the leader of a volume in use where it is, but can always move the replica that shares its zone.
-        let is_spread: bool = own.len() == zones.len().min(group.members.len());
+        // It evicts no former replica that may have the last copy of a block.
+        let is_spread: bool = has_donors || own.len() == zones.len().min(group.members.len());
         let is_placed: bool = group
             .members
             .iter()
@@ -221,7 +222,7 @@ impl ScenarioRun<'_> {
         // Former replicas stay while they may have the last copy of a block.
         let is_stored: bool = stored == planned || (!self.corrupted.is_empty() && stored.is_superset(&planned));
         let is_whole = is_stored && nodes.len() == planned.len() && real == Some((planned.clone(), BTreeSet::new()));
-        let is_counted: bool = self.keeps_promises(group);
+        let is_counted: bool = self.keeps_promises(group, stored != planned);
         (!is_whole || !is_counted || group.changes.is_under_way()).then(|| {
             format!(
                 "group {} should have {planned:?}; it has {real:?}, disks have {stored:?}; {:?} {:?}",
