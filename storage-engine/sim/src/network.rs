@@ -38,8 +38,6 @@ pub struct Link {
     pub is_up: bool,
     /// Nothing gets through, in this direction.
     pub is_blocked: bool,
-    /// While it is blocked, not even a prefix arrives late.
-    pub loses_all: bool,
     /// Nanoseconds more that everything takes, from and to: the link is clogged.
     pub clog: Option<(u64, u64)>,
     /// The next frame loses a bit; if so it says, the next one with payload.

@@ -204,10 +204,7 @@ impl Cluster {
         if !link.is_up {
             return;
         }
-        let (dropped, mut late) = link.break_off(&mut self.rng);
-        if link.loses_all {
-            late.clear();
-        }
+        let (dropped, late) = link.break_off(&mut self.rng);
         let life = self.nodes[to].life;
         let delay = self.rng.below(800 * MILLISECOND);
         for (i, parcel) in (0..).zip(late) {
@@ -260,22 +257,12 @@ impl Cluster {
         self.note_stuck(from, to);
     }
 
-    /// Nothing reaches a node until it is healed, not even late when a connection breaks.
-    pub fn deafen(&mut self, number: usize) {
-        for other in (0..self.nodes.len()).filter(|other| *other != number) {
-            self.block(other, number);
-            if let Some(link) = self.links.get_mut(&(other, number)) {
-                link.loses_all = true;
-            }
-        }
-    }
-
     pub fn unblock(&mut self, from: usize, to: usize) {
         if let Some(link) = self.links.get_mut(&(from, to)) {
             if !link.is_blocked {
                 return;
             }
-            (link.is_blocked, link.loses_all) = (false, false);
+            link.is_blocked = false;
             link.stuck_since = None;
         }
         self.plan_arrivals(from, to);
