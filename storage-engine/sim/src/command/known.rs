@@ -58,6 +58,7 @@ pub(crate) fn of(mutant: &str) -> Option<Known> {
         "lease-from-arrival" => File("answers-ever-later"),
         "edges-before-attachment" => File("unaligned-writers-take-turns"),
         "revert-ignores-witness" => File("revert-fills-the-witness"),
+        "renews-beside-witness" => File("witness-feeds-a-full-replica"),
         "missing-taken-for-hole" => Seed(3),
         "heals-next-block" => Seed(4),
         "repair-unchecked" | "removal-not-listed" | "loss-stops-copies" | "loss-not-stored" | "loss-never-retried" => {
@@ -76,7 +77,6 @@ pub(crate) fn of(mutant: &str) -> Option<Known> {
         "outage-is-loss" | "balance-overshoots" => Seed(25),
         "disk-removed-early" | "permit-counts-laggards" | "retired-with-replicas" => Seed(30),
         "late-purge-hits" => Seed(36),
-        "renews-beside-witness" => Seed(80),
         "renewal-awaits-demotion" => Seed(513),
         _ => return None,
     })

@@ -72,6 +72,9 @@ impl Scenario {
         scenario.strand(rng, blocked);
         if aged || full {
             scenario.fill_disks(rng, aged, full);
+            if reverts && scenario.volumes[0].witness && rng.chance(70) {
+                scenario.crowd_witness();
+            }
         } else if rng.chance(20) {
             scenario.come_round();
         }
@@ -138,6 +141,15 @@ impl Scenario {
                 (volume.trim_percent, volume.zero_percent) = (0, 0);
             }
         }
+    }
+
+    /// The first volume leaves its replicas space for its snapshots, and ballast takes what it was given of its witness's disk.
+    fn crowd_witness(&mut self) {
+        let (mut ballast, first) = (VolumePlan::default(), &mut self.volumes[0]);
+        (ballast.blocks, ballast.filled_blocks) = (first.filled_blocks, first.filled_blocks);
+        (ballast.members, ballast.blocks_max) = (vec![first.members[2]], 256);
+        (first.blocks, first.filled_blocks) = (ballast.blocks / 3, ballast.blocks / 3);
+        self.volumes.push(ballast);
     }
 
     /// Small volumes on small disks: the log comes round to where it began.

@@ -32,7 +32,7 @@ pub(super) fn draw(rng: &mut Rng, scenario: &Scenario, features: (bool, bool)) -
             let at_us: u64 = match kind {
                 // Mostly late: a bad disk stays, and a revert must end on the nodes that heal.
                 Kind::Hang | Kind::Crawl => scenario.heal_at_us - some_time(rng, scenario.heal_at_us),
-                Kind::Revert if rng.chance(15) => scenario.heal_at_us - 1,
+                Kind::Revert if rng.chance(if is_tight(scenario) { 40 } else { 15 }) => scenario.heal_at_us - 1,
                 _ => rng.below(scenario.heal_at_us),
             };
             let fault: Fault = draw_fault(rng, scenario, *kind);
@@ -53,10 +53,15 @@ pub(super) fn draw(rng: &mut Rng, scenario: &Scenario, features: (bool, bool)) -
     faults
 }
 
+/// Whether a revert may fill a witness.
+fn is_tight(scenario: &Scenario) -> bool {
+    scenario.has_small_disks() && scenario.volumes[0].witness
+}
+
 /// What makes a fault harder if it comes shortly before: a rewrite that a replica misses, or that a revert must undo.
 fn prelude(rng: &mut Rng, scenario: &Scenario, fault: &Fault) -> Option<Fault> {
     match *fault {
-        Fault::Revert { volume, .. } if rng.chance(30) => Some(Fault::Rewrite { volume }),
+        Fault::Revert { volume, .. } if rng.chance(30) || is_tight(scenario) => Some(Fault::Rewrite { volume }),
         Fault::Rewrite { volume } | Fault::Lose { volume, .. } if rng.chance(50) => Some(Fault::Crash {
             node: Target::Node(pick(rng, &scenario.volumes[volume % scenario.volumes.len()].members)),
             down_us: pick(rng, &[4 * S, 10 * S, scenario.heal_at_us]),
