@@ -59,7 +59,7 @@ fn every_count_is_reached_from_two_and_back_with_or_without_a_spare_node() {
 
 #[test]
 fn work_is_refused_only_if_a_needed_witness_cannot_take_it() {
-    let mut scene = Scene::new(3, &[&[1, 2, 3]]);
+    let mut scene = Scene::new(3, &[&[1]]);
     scene.pool(&[3], WITNESS_POOL);
     scene.reach_count(2);
     let source = crate::Source {
