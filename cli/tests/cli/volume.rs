@@ -98,12 +98,12 @@ fn a_deletion_whose_reply_is_lost_succeeds_and_spares_a_namesake() {
 fn a_deletion_waits_only_for_reachable_nodes() {
     let fake = member();
     let mut data = volume("data", 1 << 30, 3);
-    data.replicas[1].status = None;
+    data.replicas[2].status = None;
     fake.state().volumes.insert("data".to_owned(), data);
     fake.state().deleted = Deleted::Lingers;
-    fake.state().cluster.nodes[1].reachable = true;
+    fake.state().cluster.nodes[2].reachable = true;
     assert_eq!(fake.run("--timeout 1s volume delete data --now").code, 5);
-    fake.state().cluster.nodes[1].reachable = false;
+    fake.state().cluster.nodes[2].reachable = false;
     assert_eq!(fake.run("-o json volume delete data --now").json()["complete"], false);
 }
 
