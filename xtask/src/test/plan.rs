@@ -52,11 +52,11 @@ pub(super) const IGNORED: [&str; 10] = [
 pub(super) const CHECKS: &[Check] = &[
     check(First, Part::Format, "format", Command(commands::format)).quick(),
     check(First, Part::Tidy, "tidy", Command(commands::tidy)).starts(&[TIDY]).quick(),
-    suite(First, Part::Faults, "kill, stop, restart", "faults", 76).filter(&["--skip", "throttled_volumes"]),
+    suite(First, Part::Faults, "kill, stop, restart", "faults", 115).filter(&["--skip", "throttled_volumes"]),
     suite(First, Part::Encryption, "encrypted volumes", "encryption", 4),
     suite(First, Part::Snapshots, "snapshots", "snapshots", 15),
     check(First, Part::Unit, "unit and property tests", Unit(1300)).needs(&[Need::Clients]).quick(),
-    suite(First, Part::BadInput, "bad input", "bad_input", 33),
+    suite(First, Part::BadInput, "bad input", "bad_input", 49),
     suite(First, Part::Clients, "real NBD clients", "nbd_clients", 41),
     deterministic(First, Part::Sim, "simulation, 30 seeds", Program(sim::PROGRAM, FIRST_SEEDS)),
 
