@@ -224,5 +224,6 @@ fn uncommitted_writes_do_not_stop_overwrites_on_a_nearly_full_disk() {
 #[test]
 fn many_volumes_without_a_quorum_do_not_stop_a_replicated_one() {
     overwrite_beside_stranded(128, 30, 6, &[0, 3, 4]);
-    overwrite_beside_stranded(256, 40, 12, &[0, 3, 4]);
+    // The capacity that is left covers four times the 14 MiB that stay uncommitted.
+    overwrite_beside_stranded(256, 60, 12, &[0, 3, 4]);
 }
