@@ -120,14 +120,15 @@ impl Load {
     pub fn goes_on(&self, more: u64, timeout: Duration) -> Result<()> {
         let before = self.answered();
         wait::until("the load goes on", timeout, || {
-            ensure!(!self.has_ended(), "the load has ended");
             ensure!(
-                self.answered() > before + more,
+                self.has_ended() || self.answered() > before + more,
                 "{} requests answered since",
                 self.answered() - before
             );
             Ok(())
-        })
+        })?;
+        ensure!(!self.has_ended(), "the load has ended");
+        Ok(())
     }
 
     /// Requests answered so far.
