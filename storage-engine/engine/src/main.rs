@@ -50,6 +50,9 @@ fn main() -> ExitCode {
     let Some(path) = &args.config else {
         return ExitCode::from(EXIT_USAGE);
     };
+    // Memory reclaim may wait for a volume's writes, and those for this process, whose allocations must then start no I/O. Threads inherit
+    // the flag, so it is set before the first. It needs CAP_SYS_RESOURCE.
+    let flusher: rustix::io::Result<()> = rustix::process::configure_io_flusher_behavior(true);
     let _log = LogQueue::start();
     let config = match Config::load(path, &args.overrides()) {
         Ok(config) => config,
@@ -74,6 +77,9 @@ fn main() -> ExitCode {
         return check_config(&config, path);
     }
     let _traces = logs::start(&config.log);
+    if let Err(error) = flusher {
+        tracing::debug!(%error, "cannot become an I/O flusher");
+    }
     match run(config, args.relay) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -113,11 +119,6 @@ fn enrol(args: &Args, config: &Config) -> Option<anyhow::Result<String>> {
 }
 
 fn run(config: Config, is_relay: bool) -> anyhow::Result<()> {
-    // Memory reclaim may wait for a volume's writes, and those for this process, whose allocations must then start no I/O. Threads inherit
-    // the flag. It needs CAP_SYS_RESOURCE.
-    if let Err(error) = rustix::process::configure_io_flusher_behavior(true) {
-        tracing::debug!(%error, "cannot become an I/O flusher");
-    }
     if config.encryption.is_some()
         && let Some(warning) = limits::keep_out_of_swap()
     {
