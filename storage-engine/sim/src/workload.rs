@@ -115,6 +115,8 @@ pub struct Workload {
     pub tolerates_io_errors: bool,
     /// Disks that have acknowledged a write and not made it: their copies do not count, and nobody could know.
     pub liars: usize,
+    /// The smaller quorum, while the volume's replica count changes.
+    pub copies: usize,
     rng: Rng,
     clients_last: u64,
     pub finished: u64,
@@ -143,6 +145,7 @@ impl Workload {
             is_reverted: false,
             tolerates_io_errors: false,
             liars: 0,
+            copies: usize::MAX,
             rng: Rng::new(seed ^ 0x574F_524B),
             clients_last: 0,
             finished: 0,
@@ -366,7 +369,10 @@ impl Workload {
             return;
         }
         let is_demoted: bool = cluster.has_had_one_voter(self.spec.group);
-        let needed = (self.spec.members.len() / 2 + 1).saturating_sub(self.liars + usize::from(is_demoted));
+        let needed: usize = self
+            .copies
+            .min(self.spec.members.len() / 2 + 1)
+            .saturating_sub(self.liars + usize::from(is_demoted));
         for value in [stamp, stamp + (sectors.end - sectors.start) - 1] {
             let copies = cluster.durable_copies(value);
             assert!(

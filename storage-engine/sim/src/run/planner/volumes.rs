@@ -131,8 +131,7 @@ impl ScenarioRun<'_> {
                     .memberships
                     .get(&record.group)
                     .is_some_and(|known| known.voters.len() == 1);
-            let copies: usize = if has_one_copy { 1 } else { count / 2 + 1 };
-            load.liars = (record.replicas.len() / 2 + 1).saturating_sub(copies);
+            load.copies = if has_one_copy { 1 } else { count / 2 + 1 };
         }
     }
 
