@@ -143,12 +143,16 @@ impl Scenario {
         }
     }
 
-    /// The first volume leaves its replicas space for its snapshots, and ballast takes what it was given of its witness's disk.
+    /// The first volume leaves its replicas space for its snapshots, and ballast takes what it was given of its witness's disk. One
+    /// of its replicas heals last.
     fn crowd_witness(&mut self) {
         let (mut ballast, first) = (VolumePlan::default(), &mut self.volumes[0]);
         (ballast.blocks, ballast.filled_blocks) = (first.filled_blocks, first.filled_blocks);
         (ballast.members, ballast.blocks_max) = (vec![first.members[2]], 256);
         (first.blocks, first.filled_blocks) = (ballast.blocks / 3, ballast.blocks / 3);
+        let last: usize = first.members[1];
+        self.heal_order.sort_by_key(|node| *node == last);
+        self.healed_first = Some(self.nodes - 1);
         self.volumes.push(ballast);
     }
 

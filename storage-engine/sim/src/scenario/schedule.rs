@@ -37,7 +37,7 @@ pub(super) fn draw(rng: &mut Rng, scenario: &Scenario, features: (bool, bool)) -
             };
             let fault: Fault = draw_fault(rng, scenario, *kind);
             if let Some(before) = prelude(rng, scenario, &fault) {
-                let at_us: u64 = at_us.saturating_sub(rng.below(2 * S));
+                let at_us: u64 = at_us.saturating_sub(rng.below(2 * S) + u64::from(is_tight(scenario)) * S);
                 faults.push(Planned { at_us, fault: before });
             }
             faults.push(Planned { at_us, fault });
@@ -182,7 +182,7 @@ fn draw_fault(rng: &mut Rng, scenario: &Scenario, kind: Kind) -> Fault {
             let then: Kind = pick(rng, &[Kind::PowerCut, Kind::Crash, Kind::Partition, Kind::LeaderAmbush]);
             let then: Option<Box<Fault>> = rng.chance(60).then(|| draw_fault(rng, scenario, then).into());
             Fault::Revert {
-                volume,
+                volume: if is_tight(scenario) { 0 } else { volume },
                 is_cancelled: rng.chance(20),
                 then,
             }
