@@ -122,6 +122,13 @@ impl Catalogue {
             && (!self.is_lost(disk) || self.is_leaving(disk) || self.node_of(disk).filter(is_out).is_some_and(has_left))
     }
 
+    /// The lost disks that a user has written off, and on which groups still have members.
+    pub fn confirmed_losses(&self) -> BTreeSet<DiskId> {
+        let lost = self.replacements.keys().copied().filter(|disk| self.is_lost(*disk));
+        lost.filter(|disk| self.is_written_off(*disk) && !self.is_removed(*disk))
+            .collect()
+    }
+
     /// Whether the disk was replaced or removed, and is empty. Unlike a lost disk, it is never used again.
     pub fn is_out_for_good(&self, disk: DiskId) -> bool {
         self.replacements

@@ -227,7 +227,10 @@ impl State {
             Command::SetComparison(..) | Command::SetNodesWithoutStandings(_) => DONE,
             Command::Repair(_, RepairStep::Verify) => Ok(CommandReply::Verified(true)),
             Command::Repair(..) | Command::SetIscsiVolumes(_) => Ok(CommandReply::Done),
-            Command::UpdateMembers { .. } | Command::UpdateVolume { .. } | Command::SetJoinedReplicas(_) => DONE,
+            Command::UpdateMembers { .. }
+            | Command::UpdateVolume { .. }
+            | Command::SetJoinedReplicas(_)
+            | Command::SetRemovedDisks(_) => DONE,
             Command::Resize { group, size_blocks } => {
                 self.require_leader(id, group)?;
                 let size = self.sizes.entry(group).or_default();

@@ -9,6 +9,7 @@ use cairn_api::holder::Holder;
 use cairn_api::ids::{Epoch, GroupId, LogIndex, ReplicaId, SnapshotId, Term};
 use cairn_api::units::Lba;
 
+use crate::entry::EntryId;
 use crate::member::Member;
 use crate::standing::{Account, Opened, Standing};
 
@@ -96,8 +97,7 @@ pub struct RaftMessage {
     pub log_term: Term,
     pub index: LogIndex,
     pub commit: LogIndex,
-    /// In a leader's message to a witness: the term of the last entry that all data replicas have, whose index is in
-    /// `reject_hint`. In a data replica's heartbeat response: 1 if it asks to be demoted, as those of 0.1.0 do.
+    /// Part of [`Self::mirrored`]. In a data replica's heartbeat response: 1 if it asks to be demoted, as those of 0.1.0 do.
     pub commit_term: Term,
     pub reject: bool,
     pub reject_hint: LogIndex,
@@ -113,6 +113,22 @@ pub struct RaftMessage {
     /// the waiting write, and in the highest bit whether the quorum can do without the recipient.
     pub room_blocks: u64,
     pub entries: Vec<PeerEntry>,
+}
+
+impl RaftMessage {
+    /// In a leader's message, or a witness's acknowledgement of an append: the last entry that all data replicas have. It takes two fields
+    /// that raft-rs does not use there.
+    pub const fn mirrored(&self) -> EntryId {
+        EntryId {
+            index: self.reject_hint,
+            term: self.commit_term,
+        }
+    }
+
+    /// Sets [`Self::mirrored`].
+    pub const fn set_mirrored(&mut self, entry: EntryId) {
+        (self.reject_hint, self.commit_term) = (entry.index, entry.term);
+    }
 }
 
 /// The longest [`RaftMessage::context`], in bytes.

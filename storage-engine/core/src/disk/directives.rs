@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_api::ids::{GroupId, NodeId, ReplicaId};
+use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 
 #[derive(Default)]
 pub(crate) struct Directives {
@@ -12,6 +12,7 @@ pub(crate) struct Directives {
     iscsi_volumes: BTreeSet<GroupId>,
     alone_volumes: BTreeSet<GroupId>,
     joined_replicas: BTreeSet<ReplicaId>,
+    removed_disks: BTreeSet<DiskId>,
     are_rebuilds_paused: bool,
     is_draining: bool,
     avoids_leading: bool,
@@ -48,6 +49,15 @@ impl Directives {
 
     pub(crate) fn set_joined_replicas(&mut self, replicas: &BTreeSet<ReplicaId>) {
         self.joined_replicas.clone_from(replicas);
+    }
+
+    pub(crate) fn set_removed_disks(&mut self, disks: &BTreeSet<DiskId>) {
+        self.removed_disks.clone_from(disks);
+    }
+
+    /// Whether a user has confirmed that the disk is lost.
+    pub(crate) fn is_removed(&self, disk: DiskId) -> bool {
+        self.removed_disks.contains(&disk)
     }
 
     /// Whether this member of a group with a witness is meant to vote.

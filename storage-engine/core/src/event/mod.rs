@@ -290,6 +290,8 @@ pub enum Command {
     /// Set the members of volumes with a witness that have finished joining. Only these are promoted again after a
     /// demotion. Not persisted.
     SetJoinedReplicas(BTreeSet<ReplicaId>),
+    /// Set the lost disks that a user has removed. No replica keeps its state for a witness on one of them. Not persisted.
+    SetRemovedDisks(BTreeSet<DiskId>),
     /// Change `Limits::map_bytes_max`. Replies at once; later turns evict any excess. Refused if the old or the new value is 0.
     SetMapMemory(u64),
     /// The device has expanded to this many bytes. Replies once both superblocks have the new size. The space is usable

@@ -108,6 +108,8 @@ impl Group {
             self.admission.hear_demand(context, &wire);
             if self.map.is_witness() {
                 self.hear_mirrored(context, &wire);
+            } else if kind == RaftKind::Heartbeat {
+                self.witnessing.hear_elided(&wire);
             }
         }
     }
@@ -220,7 +222,7 @@ impl Group {
             RaftKind::Append | RaftKind::Heartbeat => {
                 wire.stamp_ns = context.now.as_nanos();
                 self.tell_demand(context, &mut wire);
-                self.witnessing.tell_mirrored(&mut wire);
+                self.witnessing.tell_mirrored(&self.members, &mut wire);
             }
             RaftKind::AppendResponse | RaftKind::HeartbeatResponse => {
                 let room: Room = self.space_credit(context);
@@ -230,6 +232,8 @@ impl Group {
                     fitness.avoids |= self.shuns_leading();
                     fitness.write(&mut wire);
                     self.witnessing.tell_demotion(context.now, &mut wire);
+                } else if self.map.is_witness() && !wire.reject {
+                    self.witnessing.tell_elided(&self.map, &mut wire);
                 }
                 if self.heard.term == wire.term.get() {
                     wire.stamp_ns = self.heard.stamp_ns;

@@ -65,6 +65,11 @@ impl<'a> ReplicaView<'a> {
         self.0.catch_up.floor().map(|floor| floor.index)
     }
 
+    /// Whether the replica has discarded its state, and kept nothing of it for a transfer.
+    pub fn is_emptied(self) -> bool {
+        self.0.is_renewed() && self.0.map.transfer_target().is_none()
+    }
+
     /// The membership as of the replica's applied index.
     pub const fn membership(self) -> &'a Membership {
         self.0.members.applied()

@@ -289,6 +289,10 @@ impl Running {
                 self.context.directives.set_joined_replicas(replicas);
                 CommandReply::Done
             }
+            Command::SetRemovedDisks(disks) => {
+                self.context.directives.set_removed_disks(disks);
+                CommandReply::Done
+            }
             Command::Space => CommandReply::Space(self.context.space_status()),
             Command::TakeShortages(deletions) => CommandReply::Shortages(self.context.take_shortages(deletions)),
             Command::ScrubStatus => CommandReply::Scrub(self.scrub.status(&self.context)),

@@ -111,10 +111,9 @@ impl BlockMap {
         }));
     }
 
-    /// Discards the replica's own state to free space, and continues the transfer of `state` over the volume `empty` at
-    /// the index `have`.
-    pub(crate) fn disown(&mut self, have: LogIndex, empty: &Self, state: &VolumeState) {
-        self.delete_others(0, &state.snapshots);
+    /// Discards the replica's own state, and continues the transfer over the volume `empty` at the index `have`. Its space is freed
+    /// with its snapshots.
+    pub(crate) fn disown(&mut self, have: LogIndex, empty: &Self) {
         self.chain.make_all_private();
         self.size_blocks = empty.size_blocks;
         self.set_base(empty.base(), 0);
@@ -135,7 +134,7 @@ impl BlockMap {
     }
 
     /// Deletes the snapshots from an index on, except the `kept` ones.
-    fn delete_others(&mut self, from: u64, kept: &[StateSnapshot]) {
+    pub(crate) fn delete_others(&mut self, from: u64, kept: &[StateSnapshot]) {
         let is_other = |at: &u64| *at >= from && kept.binary_search_by_key(at, |own| own.at.get()).is_err();
         let others: Vec<u64> = self.chain.living().map(|(at, _)| at).filter(is_other).collect();
         others.into_iter().for_each(|at| self.chain.delete_at(at));

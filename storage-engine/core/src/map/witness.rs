@@ -20,8 +20,8 @@
 //! tombstones. The only difference to a replica that has applied the entries is a tombstone for a hole, below the fill position.
 //!
 //! A replica that has discarded its own state in the middle of a transfer has no single `have`. But each of the transfer's prefixes is
-//! the volume at one index, with all snapshots that outlive it, so the changes since that index are merged there in the same way. That
-//! excludes clones, whose map then has forgotten its fill position.
+//! the volume at one index, with all snapshots that outlive it, so the changes since that index are merged there in the same way. Such a
+//! map has forgotten its fill position, so nothing may have been filled since.
 
 use std::ops::Range;
 
@@ -152,9 +152,13 @@ impl BlockMap {
             false => (0, known_after(transfer)),
         };
         // With three different prefixes, a fourth may have been forgotten.
-        let is_exact: bool = prefixes[0] == prefixes[1] || prefixes[1] == prefixes[2];
+        let is_exact: bool = [prefixes, transfer.earlier]
+            .iter()
+            .any(|own| own[0] == own[1] || own[1] == own[2]);
         let is_newest: bool = transfer.staged.mark == transfer.birth_max && transfer.birth_max <= state.index;
-        let is_covered = |prefix: &Prefix| prefix.end <= from || prefix.mark >= mirrored;
+        let is_covered = |prefix: &Prefix| {
+            prefix.end <= from || (prefix.mark >= mirrored && prefix.filled_blocks == state.filled_blocks)
+        };
         is_exact && is_newest && prefixes.iter().all(is_covered) && self.may_stage(transfer.have, state)
     }
 

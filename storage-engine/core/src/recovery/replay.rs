@@ -300,14 +300,14 @@ impl Replay {
         }
         self.stagings.remove(&group);
         if let Some(floor) = floor
-            && let Some(mut found) = self.groups.remove(&group)
+            && let Some(found) = self.groups.remove(&group)
         {
             self.changes.remove(&group);
-            self.footprint.discard(group, &mut found.map);
-            let renewed = Recovered {
-                created_sequence: sequence,
-                ..found.renewed(floor)
-            };
+            let (mut renewed, discarded) = found.renewed(floor);
+            if let Some(mut map) = discarded {
+                self.footprint.discard(group, &mut map);
+            }
+            renewed.created_sequence = sequence;
             self.groups.insert(group, renewed);
         }
         let found = self.groups.entry(group).or_insert_with(|| Recovered {

@@ -39,6 +39,7 @@ fn of_witnesses(view: &Catalogue, node: NodeId) -> Vec<Command> {
     vec![
         Command::SetAloneVolumes(view.going_alone(node)),
         Command::SetJoinedReplicas(joined.map(|replica| replica.id).collect()),
+        Command::SetRemovedDisks(view.confirmed_losses()),
     ]
 }
 

@@ -400,7 +400,9 @@ impl Cluster {
         let advanced: Option<&GroupStatus> = states.iter().map(|(_, state)| state).max_by_key(|state| state.applied);
         let advanced: u64 = advanced.map_or(0, |state| state.space.stored());
         let is_short = |(node, state): (usize, GroupStatus)| {
-            let own = state.space.stored();
+            // Beside a witness, a replica may have to keep its own state until it has the new one.
+            let keeps_own: bool = state.lacking_blocks > 0 && state.membership.has_voting_witness();
+            let own: u64 = if keeps_own { 0 } else { state.space.stored() };
             let needed: u64 = led.unwrap_or(if state.lacking_blocks > 0 { advanced } else { 0 });
             match self.command(node, Command::Space) {
                 Ok(CommandReply::Space(space)) => space.used_blocks() + needed > space.capacity_blocks + own,

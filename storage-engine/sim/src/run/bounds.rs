@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_core::log::FRAMES_IN_FLIGHT_MAX;
-use cairn_core::{COLLECTION_WRITES_MAX, Core, WRITE_BACKS_MAX};
+use cairn_core::{COLLECTION_WRITES_MAX, Core, ReplicaView, WRITE_BACKS_MAX};
 
 use crate::cluster::Cluster;
 
@@ -35,6 +35,24 @@ impl ScenarioRun<'_> {
                 self.run_until(Duration::from_secs(10), |run| taken(run) == 0),
                 "[efficiency] node {node} keeps {} bytes of its windows at rest",
                 taken(self)
+            );
+        }
+    }
+
+    /// A replica and its witness are a second copy, which only the setting to go on alone may give away.
+    pub(super) fn check_second_copies(&self) {
+        let kept = self
+            .volumes
+            .iter()
+            .filter(|own| own.plan.witness && !own.plan.goes_alone);
+        for spec in kept.map(|own| &own.created).filter(|_| self.scenario.planner.is_none()) {
+            let cores = self.cluster.nodes.iter().flat_map(|node| &node.core);
+            let replicas: Vec<ReplicaView<'_>> = cores.filter_map(|core| core.replica(spec.group)).collect();
+            assert!(
+                replicas.iter().any(|own| own.membership().voters != spec.members)
+                    || !replicas.iter().any(|own| own.is_emptied()),
+                "[durable] a replica of group {} starts empty beside a witness",
+                spec.group
             );
         }
     }

@@ -394,6 +394,7 @@ impl<'a> ScenarioRun<'a> {
             Act::CloseStray { volume, device } => self.close_stray(volume, device),
             Act::CheckBounds => {
                 self.check_bounds();
+                self.check_second_copies();
                 self.note_features();
                 self.agenda.plan(self.cluster.now + BOUNDS_EVERY, Act::CheckBounds);
             }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_api::block::BlockOp;
 use cairn_api::ids::{GroupId, SnapshotId};
-use cairn_core::event::{Command, DeviceId, GroupSpec, GroupStatus, MemberChange, MemberKind, SpaceStatus};
+use cairn_core::event::{Base, Command, DeviceId, GroupSpec, GroupStatus, MemberChange, MemberKind, SpaceStatus};
 use cairn_format::member::Salvage;
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, Setup, commands, ops};
@@ -29,8 +29,8 @@ struct Scene {
 }
 
 impl Scene {
-    /// Three quarters of the volume are rewritten while the followers in `full` are offline. These have a quarter of its size free.
-    fn new(seed: u64, members: usize, has_witness: bool, full: &[usize]) -> Self {
+    /// An empty volume, or a flattened clone of a small one.
+    fn empty(seed: u64, members: usize, has_witness: bool, is_clone: bool) -> Self {
         let mut setup = Setup::new(seed).with_nodes(members).with_small_disks(96);
         (setup.limits.log_kept_max, setup.limits.scrub.bytes_per_s) = (20, 0);
         setup.limits.catch_up_rate = 8 << 20;
@@ -39,31 +39,76 @@ impl Scene {
         if has_witness {
             spec.members[WITNESS].kind = MemberKind::Witness;
         }
+        let mut content = vec![0; CHUNKS as usize];
+        if is_clone {
+            let (group, snapshot) = (GroupId(20), SnapshotId(1));
+            let source = GroupSpec { group, ..spec.clone() };
+            cluster.create(&source);
+            let device = cluster.open(LEADER, &source);
+            cluster.write(LEADER, device, 0, vec![7; 8 * CHUNK_BYTES as usize]);
+            cluster
+                .command(LEADER, commands::create_snapshot(group, snapshot))
+                .unwrap();
+            content[..8].fill(7);
+            spec.base = Some(Base {
+                group,
+                snapshot,
+                blocks: BLOCKS,
+            });
+        }
         cluster.create(&spec);
+        let device = cluster.open(LEADER, &spec);
         let mut scene = Self {
-            device: cluster.open(LEADER, &spec),
             cluster,
             spec,
-            content: vec![0; CHUNKS as usize],
+            device,
+            content,
             snapshot: None,
         };
-        scene.write(0..CHUNKS, 1);
-        scene.cluster.run(Duration::from_secs(2));
+        scene.await_status(RETURNING, |own| own.base.is_none());
+        scene
+    }
+
+    /// Leaves the node's disk a quarter of the volume's size.
+    fn crowd(&mut self, node: usize) {
+        self.cluster.run(Duration::from_secs(2));
+        leave_room(
+            &mut self.cluster,
+            GroupId(BALLAST.get() + node as u64),
+            node,
+            BLOCKS / 4,
+        );
+    }
+
+    fn free_returning_disk(&mut self) {
+        let ballast = GroupId(BALLAST.get() + RETURNING as u64);
+        self.cluster.execute(RETURNING, Command::DropGroup(ballast));
+    }
+
+    /// Three quarters of the volume are rewritten while the followers in `full` are offline.
+    fn rewritten(mut self, full: &[usize]) -> Self {
+        self.write(4..CHUNKS, 1);
         for &node in full {
-            leave_room(
-                &mut scene.cluster,
-                GroupId(BALLAST.get() + node as u64),
-                node,
-                BLOCKS / 4,
-            );
-            scene.cluster.crash(node);
+            self.crowd(node);
+            self.cluster.crash(node);
         }
-        scene.write((0..CHUNKS).filter(|chunk| chunk % 4 != 0), 2);
+        self.write((0..CHUNKS).filter(|chunk| chunk % 4 != 0), 2);
+        self
+    }
+
+    /// The data moves from the upper half to the lower, so that a renewal in place frees nothing until it is too late.
+    fn moved(seed: u64) -> Self {
+        let mut scene = Self::empty(seed, 3, true, false);
+        scene.write(CHUNKS / 2..CHUNKS, 1);
+        scene.crowd(RETURNING);
+        scene.cluster.crash(RETURNING);
+        (CHUNKS / 2..CHUNKS - 2).for_each(|chunk| scene.trim(chunk));
+        scene.write(0..CHUNKS / 2 - 2, 2);
         scene
     }
 
     fn with_witness(seed: u64) -> Self {
-        Self::new(seed, 3, true, &[RETURNING])
+        Self::empty(seed, 3, true, false).rewritten(&[RETURNING])
     }
 
     fn write(&mut self, chunks: impl IntoIterator<Item = u64>, byte: u8) {
@@ -154,7 +199,7 @@ fn a_bare_quorum_goes_on_if_its_followers_must_discard_their_states() {
         (3, false, &[1], &[2]),
         (5, false, &[1, 2], &[3, 4]),
     ] {
-        let mut scene = Scene::new(1, members, has_witness, full);
+        let mut scene = Scene::empty(1, members, has_witness, false).rewritten(full);
         dead.iter().for_each(|node| scene.cluster.crash(*node));
         full.iter().for_each(|node| scene.cluster.start(*node));
         scene.assert_goes_on(1 + full.len());
@@ -186,7 +231,10 @@ fn either_data_replica_may_restart_half_way_without_the_witness() {
 #[test]
 fn the_witness_completes_a_half_replaced_replica_when_the_leader_is_lost() {
     for seed in 0..6 {
-        let (mut scene, mut rng) = (Scene::with_witness(seed), Rng::new(seed));
+        let (mut scene, mut rng) = (
+            Scene::empty(seed, 3, true, seed % 2 == 1).rewritten(&[RETURNING]),
+            Rng::new(seed),
+        );
         scene.churn(&mut rng, 10);
         scene.cluster.recover(RETURNING);
         scene.await_status(RETURNING, |own| own.is_discarded);
@@ -206,6 +254,84 @@ fn the_witness_completes_a_half_replaced_replica_when_the_leader_is_lost() {
         scene.cluster.heal();
         scene.cluster.recover(LEADER);
         assert_eq!(scene.cluster.quiesce(&scene.spec).len(), 2);
+    }
+}
+
+#[test]
+fn both_data_nodes_may_lose_power_as_the_replica_discards_its_state() {
+    for delay_us in [0, 500, 2000, 8000] {
+        let mut scene = Scene::with_witness(8);
+        scene.cluster.recover(RETURNING);
+        scene.await_status(RETURNING, |own| own.is_discarded);
+        scene.cluster.run(Duration::from_micros(delay_us));
+        scene.cluster.crash(RETURNING);
+        scene.cluster.crash(LEADER);
+        scene.cluster.recover(RETURNING);
+        scene.free_returning_disk();
+        scene.assert_served_by_returning();
+    }
+}
+
+#[test]
+fn a_replica_applies_what_the_witness_has_elided_before_it_discards_its_log() {
+    let mut scene = Scene::empty(9, 3, true, false);
+    scene.write(0..CHUNKS, 1);
+    scene.crowd(RETURNING);
+    // It never stores that this write is committed, and the next leader does not know that it has it.
+    scene.write([0], 5);
+    scene.cluster.crash(RETURNING);
+    scene.write((0..CHUNKS).filter(|chunk| chunk % 4 != 0), 2);
+    scene.cluster.execute(LEADER, Command::Checkpoint);
+    scene.cluster.crash(LEADER);
+    scene.cluster.recover(LEADER);
+    scene.await_status(LEADER, |own| own.leader == Some(own.replica));
+    scene.cluster.run(Duration::from_secs(2));
+    scene.replace_half();
+    scene.cluster.crash(LEADER);
+    scene.assert_served_by_returning();
+}
+
+#[test]
+fn the_witness_completes_a_replica_whose_transfer_has_started_over() {
+    let mut scene = Scene::with_witness(10);
+    scene.replace_half();
+    scene.cluster.block_between(LEADER, RETURNING);
+    scene.write((0..CHUNKS).filter(|chunk| chunk % 4 != 0), 3);
+    scene.cluster.run(Duration::from_secs(20));
+    scene.cluster.heal();
+    scene.await_status(RETURNING, |own| {
+        own.catch_up
+            .as_ref()
+            .is_some_and(|own| (1..400).contains(&own.permille))
+    });
+    scene.cluster.crash(LEADER);
+    scene.assert_served_by_returning();
+}
+
+#[test]
+fn a_replica_that_cannot_renew_in_place_stays_the_second_copy() {
+    let mut scene = Scene::moved(11);
+    scene.cluster.recover(RETURNING);
+    scene.await_status(RETURNING, |own| own.lacking_blocks > 0);
+    scene.cluster.run(Duration::from_secs(30));
+    scene.cluster.crash(LEADER);
+    scene.free_returning_disk();
+    scene.assert_served_by_returning();
+}
+
+#[test]
+fn a_replica_starts_empty_once_the_user_accepts_one_copy() {
+    for is_removed in [false, true] {
+        let mut scene = Scene::moved(12);
+        scene.cluster.crash(WITNESS);
+        scene.cluster.recover(RETURNING);
+        scene.await_status(RETURNING, |own| own.lacking_blocks > 0);
+        let consent = match is_removed {
+            true => Command::SetRemovedDisks([scene.spec.members[WITNESS].disk].into()),
+            false => Command::SetAloneVolumes([VOLUME].into()),
+        };
+        scene.cluster.execute(RETURNING, consent);
+        scene.assert_goes_on(2);
     }
 }
 
@@ -235,8 +361,7 @@ fn nothing_is_discarded_for_a_witness() {
     scene.cluster.run(Duration::from_secs(30));
     let status = scene.cluster.status(RETURNING, VOLUME);
     assert!(!status.is_discarded && status.lacking_blocks > 0, "{status:?}");
-    let ballast = GroupId(BALLAST.get() + RETURNING as u64);
-    scene.cluster.execute(RETURNING, Command::DropGroup(ballast));
+    scene.free_returning_disk();
     scene.assert_served_by_returning();
 }
 

@@ -38,6 +38,8 @@ impl Transfers<'_> {
     pub(crate) fn stored(&mut self, context: &mut DiskContext, stored: &Transfer) {
         if let Some(receiver) = &mut self.catch_up.receiver {
             receiver.is_stored = stored.completed().is_some() && self.map.transfer() == Some(stored);
+            receiver.is_checkpointed =
+                stored.target().is_some() && self.map.transfer().is_some_and(|own| own.have == stored.have);
             context.pager.wait(self.spec.group);
         }
     }

@@ -120,7 +120,7 @@ use raft::RawNode;
 
 use self::feed::Feed;
 use self::install::snapshot_message;
-use self::renew::may_renew;
+use self::renew::{Discard, may_renew};
 use self::truncate::Retention;
 use super::admission::Admission;
 use super::apply::Applied;
@@ -149,6 +149,10 @@ pub(crate) struct CatchUp {
     installing: Option<u64>,
     /// The disk had no space for a leader's state beside the replica's own.
     is_crowded_out: bool,
+    /// The blocks that only the replica's own state needed, when a transfer last ran out of space.
+    crowding_blocks: u64,
+    /// As of the last offer of a data replica.
+    discard: Discard,
     /// An offered state for which the replica has to discard its own, because the disk cannot store both.
     renewal: Option<CatchUpOffer>,
     floor: Option<EntryId>,
@@ -369,15 +373,23 @@ impl Group {
     /// applied that entry and have staged no other state, or else have been renewed in place since. Returns whether the
     /// offer can be taken, and adds the blocks that the receiver keeps to the offer's block count.
     fn prepare_for_changes(&mut self, context: &mut DiskContext, offer: &mut CatchUpOffer) -> bool {
-        let Some(mirrored) = offer.mirrored else { return true };
-        if self.applied.index() < mirrored.index.get() && self.log_covers(mirrored) {
-            self.node.raft.raft_log.commit_to(mirrored.index.get());
-            self.drive(context);
-        }
+        let Some(mirrored) = offer.mirrored else {
+            self.catch_up.discard = self.may_discard(context, &offer.state);
+            return true;
+        };
+        self.apply_through(context, mirrored);
         if self.applied.index() < mirrored.index.get() {
             return self.transfers().admit_completion(mirrored.index, offer);
         }
         self.transfers().admit_changes(context, offer)
+    }
+
+    /// Applies the log up to an entry that is known to be committed, if the log has it.
+    fn apply_through(&mut self, context: &mut DiskContext, entry: EntryId) {
+        if self.applied.index() < entry.index.get() && self.log_covers(entry) {
+            self.node.raft.raft_log.commit_to(entry.index.get());
+            self.drive(context);
+        }
     }
 
     /// Whether this replica's log has or has passed the entry, so that a state transfer up to it is unnecessary.

@@ -49,6 +49,8 @@ pub(crate) struct Receiver {
     /// How urgent the transfer is, according to the sender's last reply.
     pub(super) urgency: Urgency,
     pub(super) batches: Batches,
+    /// A durable checkpoint has a transfer over the replica's own state.
+    pub(super) is_checkpointed: bool,
     /// A durable checkpoint has all blocks of the state.
     pub(super) is_stored: bool,
     /// The bytes of data received so far.
@@ -87,7 +89,9 @@ impl Transfers<'_> {
     pub(super) fn admit_completion(&self, mirrored: LogIndex, offer: &mut CatchUpOffer) -> bool {
         let held_blocks: u64 = self.map.transfer().map_or(0, |transfer| transfer.held_blocks);
         offer.blocks = offer.blocks.max(held_blocks);
-        self.catch_up.floor.is_some() && self.spec.base.is_none() && self.map.may_complete(mirrored, &offer.state)
+        let mut taken = self.catch_up.receiver.iter().map(|receiver| &receiver.offer);
+        let is_taken: bool = taken.any(|own| own.mirrored.is_some() && own.state.last() == offer.state.last());
+        self.catch_up.floor.is_some() && (is_taken || self.map.may_complete(mirrored, &offer.state))
     }
 
     /// Continues the transfer of the offered state, or begins it. `have` is the applied index, unless entries wait to change the map.
@@ -144,7 +148,10 @@ impl Transfers<'_> {
         self.drop_mark();
         if !self.map.may_stage(have, state) || state.size_blocks < self.map.size_blocks() {
             tracing::warn!(%group, mark = %state.index, "the offered state does not follow from what the block map has");
-            return self.abandon_transfer(context);
+            if !self.catch_up.is_irreplaceable() {
+                self.abandon_transfer(context);
+            }
+            return;
         }
         let Some(held_blocks) = self.admit_transfer(context, &offer) else {
             return;
@@ -169,6 +176,9 @@ impl Transfers<'_> {
                 term: CHECKPOINTED,
                 have,
             });
+        } else if has_blocks {
+            // A restart may have found the snapshots of a discarded state.
+            self.map.delete_others(have.get() + 1, &state.snapshots);
         }
         context
             .checkpoint_needs
@@ -185,6 +195,7 @@ impl Transfers<'_> {
             round_trip: RoundTrip::default(),
             urgency: Urgency::Normal,
             batches: Batches::default(),
+            is_checkpointed: false,
             is_stored: !has_blocks,
             bytes: 0,
         });

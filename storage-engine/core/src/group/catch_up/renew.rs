@@ -17,13 +17,19 @@
 //! The replica stays a voter. A demotion would protect no block, and the volume would then stop for good with its witness: neither a
 //! demotion nor a promotion commits without that. As a voter, the replica makes a quorum with the leader as soon as it has the state.
 //!
-//! The leader may be lost half way. So the replica renews in place where it can, which drops only versions that later entries have
-//! replaced. Each address then has the volume as of the offered state or as of the replica's own. The witness has all changes since
-//! either, and completes the map (`map::witness`). For that it must have applied the offered state's last entry, so the replica's
-//! answers to candidates say that this is committed. Until a data replica leads again, the replica keeps what it has.
+//! This replica and the witness are the second copy of the volume, and the leader may be lost half way. So the replica renews in place,
+//! which drops only versions that later entries have replaced. Each address then has the volume as of the offered state or as of the
+//! replica's own. The witness has all changes since either, and completes the map (`map::witness`). That takes:
 //!
-//! Otherwise the volume waits for the leader's disk, and a salvage refuses the half-replaced replica, which shows no state that ever
-//! existed. That is so without the witness, for a clone, and if the replica had to start empty.
+//! - The replica has applied all that the witness has elided, since its log is discarded too. The leader tells it how far that is.
+//! - The volume reads through no base, because the map forgets how far it was flattened.
+//! - A checkpoint has the transfer, so that a restart finds the map in place.
+//! - The witness applies the offered state's last entry. So the replica's answers to candidates say that this is committed.
+//! - The transfer is not rolled back, even if it runs out of space again.
+//!
+//! If that cannot be had, the replica keeps its state and reports the space that it lacks. It discards more only if the user has accepted
+//! one copy: the volume may go on alone, or the witness's disk was removed ([`Discard`]). The volume then depends on the leader's disk,
+//! and a salvage refuses the half-replaced replica, which shows no state that ever existed.
 //!
 //! # Why elections stay safe
 //! - The replica keeps its term and vote, so it still votes once per term.
@@ -37,7 +43,7 @@
 //!
 //! # On disk
 //! Renewal is one record: the one that creates a group, with the floor in place of the entry that precedes the log. Checkpoints store
-//! the floor until a state is installed. A start from an earlier checkpoint discards the whole map at that record.
+//! the floor until a state is installed. A start from an earlier checkpoint keeps the map at that record if it has a transfer.
 
 use cairn_api::ids::{LogIndex, ReplicaId};
 use cairn_format::entry::EntryId;
@@ -48,39 +54,80 @@ use raft::eraftpb::HardState;
 use raft::{Raft, RaftLog, StateRole};
 
 use super::super::witness::Witnessing;
-use super::super::{BASE, BASE_ENTRY, GroupLog, Recovered};
+use super::super::{BASE, BASE_ENTRY, Group, GroupLog, Recovered};
 use super::{CatchUp, Transfers};
 use crate::disk::DiskContext;
 use crate::event::GroupSpec;
 use crate::map::BlockMap;
 use crate::mutation::mutated;
 
+/// How much of its own state a replica may discard for a data replica's.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Discard {
+    Nothing,
+    /// Only the versions that the witness can replace.
+    #[default]
+    InPlace,
+    Everything,
+}
+
 impl Recovered {
-    /// An empty replica that keeps only this one's id, term and vote. `floor` is the last entry of the offered state
-    /// for which it discards its own.
-    pub(crate) fn renewed(self, floor: EntryId) -> Self {
+    /// An empty replica that keeps this one's id, term and vote. `floor` is the last entry of the offered state for which
+    /// it discards its own. A transfer goes on in the same map. Otherwise the map is returned, to be freed.
+    pub(crate) fn renewed(self, floor: EntryId) -> (Self, Option<BlockMap>) {
         let mut hard_state: HardState = self.log.hard_state().clone();
         hard_state.set_commit(BASE);
-        Self {
+        let mut renewed = Self {
             log: GroupLog::beginning_behind(BASE_ENTRY, hard_state),
             floor: Some(floor),
             ..Self::empty(self.spec, self.replica)
+        };
+        let mut map: BlockMap = self.map;
+        if map.transfer().is_none() {
+            return (renewed, Some(map));
         }
+        map.disown(LogIndex(BASE), &renewed.map);
+        renewed.map = map;
+        (renewed, None)
     }
 
     /// What remains of a replica that discards its state in favour of the offered `state`.
     pub(super) fn left_of(spec: GroupSpec, raft: &Raft<GroupLog>, mut map: BlockMap, state: &VolumeState) -> Self {
-        let mut found = Self::empty(spec, ReplicaId(raft.id));
+        map.delete_others(0, &state.snapshots);
+        let mut found = Self {
+            map,
+            ..Self::empty(spec, ReplicaId(raft.id))
+        };
         let mut hard_state = HardState::default();
         hard_state.set_term(raft.term);
         hard_state.set_vote(raft.vote);
         found.log.set_hard_state(hard_state);
-        let mut renewed: Self = found.renewed(state.last());
-        if map.transfer().is_some() {
-            map.disown(LogIndex(BASE), &renewed.map, state);
-            renewed.map = map;
+        found.renewed(state.last()).0
+    }
+}
+
+impl Group {
+    /// How much the replica may discard for a data replica's offer of this state.
+    pub(super) fn may_discard(&mut self, context: &mut DiskContext, state: &VolumeState) -> Discard {
+        let (witnesses, data): (Vec<&Member>, Vec<&Member>) = state.voters.iter().partition(|own| own.is_witness());
+        let is_second_copy: bool = data.len() == 2
+            && data.iter().any(|voter| voter.replica == self.replica)
+            && witnesses
+                .iter()
+                .any(|witness| !context.directives.is_removed(witness.disk));
+        if !is_second_copy || context.directives.may_go_alone(self.spec.group) {
+            return Discard::Everything;
         }
-        renewed
+        let elided: Option<EntryId> = self.witnessing.elided();
+        if let Some(elided) = elided.filter(|_| !self.is_staging()) {
+            self.apply_through(context, elided);
+        }
+        let needed: u64 = self.node.raft.raft_log.last_index();
+        let needed: u64 = elided.map_or(needed, |elided| needed.min(elided.index.get()));
+        match self.applied.index() >= needed && self.map.base().is_none() {
+            true => Discard::InPlace,
+            false => Discard::Nothing,
+        }
     }
 }
 
@@ -94,7 +141,8 @@ impl Transfers<'_> {
         let fits = offer.blocks <= room + own;
         // A witness can complete only what is renewed in place, and a disk within its capacity can begin that.
         let tries_in_place: bool = has_witness(&offer.state.voters) && !context.is_beyond_capacity(false);
-        let is_due: bool = self.catch_up.is_crowded_out && is_hopeless && fits && !tries_in_place;
+        let is_allowed: bool = self.catch_up.discard == Discard::Everything && !tries_in_place;
+        let is_due: bool = self.catch_up.is_crowded_out && is_hopeless && fits && is_allowed;
         let is_hasty: bool = mutated!(context.seeded, RenewsBesideWitness)
             && offer.mirrored.is_some()
             && self.admission.is_lacking()
@@ -124,6 +172,11 @@ fn awaits_demotion(context: &DiskContext, offer: &CatchUpOffer) -> bool {
 }
 
 impl CatchUp {
+    /// Whether the running transfer has what is left of the replica's own state, which must not be rolled back to nothing.
+    pub(super) fn is_irreplaceable(&self) -> bool {
+        self.floor.is_some() && self.discard != Discard::Everything
+    }
+
     /// Lifts the restrictions on a replica that had discarded its state, once it has applied up to its `floor`.
     pub(in crate::group) fn note_floor(&mut self, context: &mut DiskContext, applied: u64) {
         context

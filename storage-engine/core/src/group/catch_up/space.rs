@@ -3,7 +3,8 @@
 //! The replica is charged for the larger of its own state and the offered one, from the offer on. What the map does not have of that
 //! yet is *reserved*. What it has beyond that is *surplus*: blocks that only the replica's own state still needs. If that takes the disk
 //! beyond its overdraft, the transfer pauses, and the replica discards its own state at a data replica's next offer ([`super::renew`]).
-//! If none comes, the transfer is rolled back instead: the replica may be the last one.
+//! If none comes, the transfer is rolled back instead: the replica may be the last one. So it is if the replica may discard nothing. It
+//! then tries again once the disk has twice the space that was too little.
 //!
 //! Surplus is *lent* to other volumes only while it can be given back in that way. A replica that has discarded its state lends none:
 //! it would have to start again from nothing, which it does only for a data replica.
@@ -17,6 +18,7 @@ use cairn_format::peer::CatchUpOffer;
 use cairn_format::transfer::Transfer;
 
 use super::receive::Receiver;
+use super::renew::Discard;
 use super::{CatchUp, REPLY_SPACE_BLOCKS, Transfers};
 use crate::disk::DiskContext;
 use crate::disk::space::ledger::Booking;
@@ -67,8 +69,13 @@ impl Transfers<'_> {
             .transfer()
             .filter(|transfer| transfer.target() == Some(offer.state.last()));
         let blocks: u64 = same.map_or(offer.blocks, |transfer| transfer.held_blocks.min(offer.blocks));
-        if blocks > charged + room {
-            let lacking: u64 = blocks - charged - room;
+        let keeps_own: bool = self.catch_up.discard == Discard::Nothing && offer.mirrored.is_none();
+        let beside_own: u64 = match keeps_own && self.catch_up.is_crowded_out && same.is_none() {
+            true => blocks.min(2 * self.catch_up.crowding_blocks),
+            false => 0,
+        };
+        let lacking: u64 = blocks.saturating_sub(charged).max(beside_own).saturating_sub(room);
+        if lacking > 0 {
             self.admission.lacks_capacity(
                 context,
                 self.spec.group,
@@ -76,7 +83,8 @@ impl Transfers<'_> {
                 lacking + context.room(false).room_blocks,
             );
             // Abandon the transfer, which may be hours of work, only if the shortage lasts and nothing is being freed.
-            let is_irreplaceable: bool = self.catch_up.floor.is_some() && offer.mirrored.is_some();
+            let is_irreplaceable: bool =
+                self.catch_up.is_irreplaceable() || (self.catch_up.floor.is_some() && offer.mirrored.is_some());
             if self.admission.lacking_blocks() > 0 && !context.is_freeing() && !is_irreplaceable {
                 self.abandon_transfer(context);
             }
@@ -86,7 +94,10 @@ impl Transfers<'_> {
         let needed: u64 = if is_bare { 1 } else { REPLY_SPACE_BLOCKS };
         if context.room(is_bare).free_blocks < needed {
             // Within its capacity, a disk gets free segments by garbage collection.
-            self.catch_up.is_crowded_out |= context.is_beyond_capacity(false) && !self.catch_up.is_staging(self.map);
+            if context.is_beyond_capacity(false) {
+                self.catch_up.is_crowded_out |= !self.catch_up.is_staging(self.map);
+                self.admission.lacks_capacity(context, self.spec.group, needed, needed);
+            }
             return None;
         }
         Some(charged.min(self.map.lasting_blocks()).max(blocks))
@@ -118,36 +129,38 @@ impl Transfers<'_> {
         let receiver: Option<&Receiver> = self.catch_up.receiver.as_ref();
         let is_from_witness: bool = receiver.is_some_and(|receiver| receiver.offer.mirrored.is_some());
         let is_replaceable: bool = is_led && !is_from_witness;
+        let surplus: u64 = self.catch_up.booking(self.map).surplus_blocks;
         if self.catch_up.floor.is_none() {
-            if !is_replaceable || mutated!(context.seeded, NeverRenewed) {
+            self.catch_up.crowding_blocks = surplus;
+            if !is_replaceable || self.catch_up.discard == Discard::Nothing || mutated!(context.seeded, NeverRenewed) {
                 self.abandon_transfer(context);
             }
-        } else if is_replaceable && receiver.is_some() {
+        } else if is_replaceable && receiver.is_some() && !self.catch_up.is_irreplaceable() {
             self.abandon_transfer(context);
         } else {
-            let lacking: u64 = self.catch_up.booking(self.map).surplus_blocks;
             self.admission
-                .lacks_capacity(context, self.spec.group, lacking, lacking);
+                .lacks_capacity(context, self.spec.group, surplus, surplus);
         }
         true
     }
 
     /// The offer that has just arrived, if the transfer is paused until the replica discards its own state for it.
-    pub(super) fn renewal_in_place(&self, context: &DiskContext) -> Option<CatchUpOffer> {
+    pub(super) fn renewal_in_place(&self, context: &mut DiskContext) -> Option<CatchUpOffer> {
         let is_due: bool = self.catch_up.is_crowded_out
             && !context.is_freeing()
-            && self
-                .map
-                .transfer()
-                .is_some_and(|transfer| transfer.completed().is_none());
-        Some(
-            self.catch_up
-                .receiver
-                .as_ref()
-                .filter(|receiver| is_due && receiver.heard == context.now)?
-                .offer
-                .clone(),
-        )
+            && !self.catch_up.is_irreplaceable()
+            && self.map.transfer()?.completed().is_none();
+        let receiver: Option<&Receiver> = self.catch_up.receiver.as_ref();
+        let receiver: &Receiver = receiver.filter(|receiver| is_due && receiver.heard == context.now)?;
+        let is_allowed: bool = match self.catch_up.discard {
+            Discard::Nothing => false,
+            Discard::InPlace => {
+                context.checkpoint_needs.request_if(!receiver.is_checkpointed);
+                receiver.is_checkpointed
+            }
+            Discard::Everything => true,
+        };
+        is_allowed.then(|| receiver.offer.clone())
     }
 
     /// After a change of the map, drops a transfer snapshot that no longer fits, and updates the space accounting.

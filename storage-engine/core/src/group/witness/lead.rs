@@ -47,6 +47,8 @@ const CROWDED_BLOCKS: u64 = 2048;
 /// A leader's record of which entries the data replicas all have (are *mirrored*), and of what its witnesses are sent.
 pub(super) struct Mirroring {
     mirrored: EntryId,
+    /// The last entry whose payload a witness has said that it may lack. An earlier leader may have told it that.
+    elided: EntryId,
     /// When the index that all data voters have acknowledged last advanced.
     mirrored_at: Timestamp,
     /// The last entry that witnesses may be sent while they get no payload.
@@ -140,6 +142,7 @@ impl Witnessing {
         self.mirroring = has_witness(members.applied().all()).then(|| {
             Box::new(Mirroring {
                 mirrored: BASE_ENTRY,
+                elided: BASE_ENTRY,
                 mirrored_at: context.now,
                 released: BASE,
                 ticks: 0,
@@ -214,11 +217,16 @@ impl Witnessing {
         }
     }
 
-    /// Adds to an append or heartbeat the last entry that all data voters have, up to which a witness may drop payload.
+    /// Adds to an append or heartbeat the last entry that all data voters have, up to which a witness may drop payload. A data replica
+    /// is also told what a witness has dropped under earlier leaders.
     #[inline]
-    pub(in crate::group) fn tell_mirrored(&self, wire: &mut RaftMessage) {
-        if let Some(mirroring) = &self.mirroring {
-            (wire.reject_hint, wire.commit_term) = (mirroring.mirrored.index, mirroring.mirrored.term);
+    pub(in crate::group) fn tell_mirrored(&self, members: &Members, wire: &mut RaftMessage) {
+        if let Some(Mirroring { mirrored, elided, .. }) = self.mirroring.as_deref() {
+            let is_told_all: bool = wire.kind == RaftKind::Heartbeat && {
+                let mut voters = members.applied().data_voters();
+                voters.any(|voter| voter.replica == wire.to)
+            };
+            wire.set_mirrored(if is_told_all { *mirrored.max(elided) } else { *mirrored });
         }
     }
 
@@ -232,6 +240,8 @@ impl Witnessing {
             mirroring.asking = (wire.commit_term.get() != 0).then_some(wire.from).or(mirroring.asking);
             mirroring.empty.retain(|replica| *replica != wire.from);
             mirroring.empty.extend((wire.commit.get() <= BASE).then_some(wire.from));
+        } else if !wire.reject {
+            mirroring.elided = mirroring.elided.max(wire.mirrored());
         }
         // The follower's log differs from the leader's after the hint, and has no later term than `log_term` before it.
         let lacks: bool = wire.kind == RaftKind::AppendResponse

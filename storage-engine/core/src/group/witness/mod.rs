@@ -29,9 +29,9 @@ use raft::ProgressState;
 pub(super) use self::lead::witness_blocks;
 use self::members::wanted_voters;
 use self::watch::{Observer, Watch};
-use super::{BASE, Group};
+use super::{BASE, BASE_ENTRY, Group};
 use crate::disk::DiskContext;
-use crate::map::Missing;
+use crate::map::{BlockMap, Missing};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
@@ -51,6 +51,8 @@ pub(super) struct Witnessing {
     mirroring: Option<Box<lead::Mirroring>>,
     /// On a witness: the last entry that the leader says the data replicas have, until it is applied here.
     told: Option<EntryId>,
+    /// On a data replica: the last entry whose payload the witness may lack, as of the last heartbeat.
+    elided: Option<EntryId>,
     /// On a witness: the time until which it may campaign, because it has entries that a candidate lacks.
     needed_until: Timestamp,
     /// On a witness: election timeouts since it last heard from a leader.
@@ -87,6 +89,21 @@ impl Witnessing {
         !self.is_needed(now) && self.timeouts <= SKIPPED_TIMEOUTS
     }
 
+    /// On a data replica, the last entry whose payload the witness may lack, if the leader knows it.
+    pub(super) fn elided(&self) -> Option<EntryId> {
+        self.elided.filter(|elided| elided.index.get() > BASE)
+    }
+
+    pub(super) const fn hear_elided(&mut self, heartbeat: &RaftMessage) {
+        self.elided = Some(heartbeat.mirrored());
+    }
+
+    /// Adds to a witness's acknowledgement the last entry whose payload it may lack.
+    #[cold]
+    pub(super) fn tell_elided(&self, map: &BlockMap, answer: &mut RaftMessage) {
+        answer.set_mirrored(self.told.max(map.mirrored()).unwrap_or(BASE_ENTRY));
+    }
+
     /// Starts asking the leader for demotion, because the replica must discard its state to have space to catch up.
     pub(super) fn ask_for_demotion(&mut self, now: Timestamp) {
         self.asks_until = now.after(ASKS_FOR);
@@ -114,13 +131,12 @@ impl Group {
     /// On a witness, takes from a leader's message the last entry that the data replicas have.
     #[cold]
     pub(super) fn hear_mirrored(&mut self, context: &DiskContext, wire: &RaftMessage) {
-        let index: LogIndex = match mutated!(context.seeded, WitnessFreesAtCommit) {
-            true => LogIndex(u64::MAX),
-            false => wire.reject_hint,
-        };
-        let term: Term = wire.commit_term;
+        let mut told: EntryId = wire.mirrored();
+        if mutated!(context.seeded, WitnessFreesAtCommit) {
+            told.index = LogIndex(u64::MAX);
+        }
         self.witnessing.timeouts = 0;
-        self.witnessing.told = self.witnessing.told.max(Some(EntryId { index, term }));
+        self.witnessing.told = self.witnessing.told.max(Some(told));
     }
 
     /// Advances the index up to which a witness drops payload, after entries were applied or proposed.

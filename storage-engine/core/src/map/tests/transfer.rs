@@ -221,7 +221,8 @@ proptest! {
             prop_assert!(replica.readable() == own || replica.map.base().is_some(), "its own state has changed");
             if space == 0 && leader.map.is_marked(state.index) {
                 replica.applied = 0;
-                replica.map.disown(replica.index(), &Replica::after(&[], is_clone).map, &state);
+                replica.map.delete_others(0, &state.snapshots);
+                replica.map.disown(replica.index(), &Replica::after(&[], is_clone).map);
             }
             if fate == 0 {
                 replica.roll_back();
