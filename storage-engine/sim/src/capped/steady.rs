@@ -1,9 +1,7 @@
 //! Trials without a fault: clients saturate a link or a disk, beside a database.
 
-use cairn_core::event::{Command, ScrubRequest};
-
 use super::{Draw, Figure, Hardware, KIB, MIB, Pattern, World};
-use crate::cluster::{MILLISECOND, SECOND, Setup};
+use crate::cluster::{MILLISECOND, SECOND, Setup, commands};
 
 /// Adds 1 to 16 volumes on a node, and draws writes that saturate the hardware unless they are very small.
 fn bulk_volumes(draw: &mut Draw, world: &mut World, node: usize, bytes_min: u64) -> (usize, Pattern) {
@@ -124,12 +122,7 @@ pub(super) fn scan_and_scrub(draw: &mut Draw) -> (World, Vec<Figure>) {
     world.start(database..database + 1, Pattern::DATABASE, u64::MAX);
     let alone: u64 = world.run(2 * SECOND);
     for node in 0..3 {
-        world.cluster.start_command(
-            node,
-            Command::Scrub(ScrubRequest::Begin {
-                bytes_per_s: Some(8 * MIB),
-            }),
-        );
+        world.cluster.start_command(node, commands::scrub(Some(8 * MIB)));
     }
     let scrubbing: u64 = (0..10).map(|_| world.run(3 * SECOND)).min().unwrap();
     world.start(table..database, draw.writes(64 * KIB, 4 * MIB).reading(), u64::MAX);

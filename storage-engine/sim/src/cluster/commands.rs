@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use cairn_api::history::Point;
-use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
-use cairn_core::event::{Command, GroupSpec, HistoryStep, MemberChange};
+use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
+use cairn_core::event::{
+    AttachmentChange, Command, GroupSpec, HistoryStep, Member, MemberChange, Salvage, ScrubRequest,
+};
 
 pub const fn create_snapshot(group: GroupId, snapshot: SnapshotId) -> Command {
     Command::CreateSnapshot { group, snapshot }
@@ -15,6 +17,26 @@ pub const fn delete_snapshot(group: GroupId, snapshot: SnapshotId) -> Command {
 
 pub const fn change_members(group: GroupId, change: MemberChange) -> Command {
     Command::ChangeMembers { group, change }
+}
+
+/// The first salvage of a group, whose replica numbers were given out up to `replica_last`.
+pub const fn salvage(group: GroupId, survivor: Member, replica_last: ReplicaId) -> Command {
+    let salvage: Salvage = Salvage {
+        survivor,
+        replica_last,
+        generation: 1,
+    };
+    change_members(group, MemberChange::Salvage(salvage))
+}
+
+pub fn attach(spec: &GroupSpec, change: AttachmentChange) -> Command {
+    let spec: GroupSpec = spec.clone();
+    Command::Attach { spec, change }
+}
+
+/// Begins a scrub at this rate.
+pub const fn scrub(bytes_per_s: Option<u64>) -> Command {
+    Command::Scrub(ScrubRequest::Begin { bytes_per_s })
 }
 
 pub fn detach(spec: &GroupSpec, force: bool) -> Command {

@@ -80,6 +80,19 @@ impl Cluster {
         assert_eq!(self.command(number, command), Ok(CommandReply::Done));
     }
 
+    /// Sends a command, and asserts that it succeeds with any reply.
+    #[track_caller]
+    pub fn demand(&mut self, number: usize, command: Command) {
+        self.command(number, command).unwrap();
+    }
+
+    /// Sends a command, and asserts that its entry is committed.
+    #[track_caller]
+    pub fn commit(&mut self, number: usize, command: Command) {
+        let reply: Result<CommandReply, CommandError> = self.command(number, command);
+        assert!(matches!(reply, Ok(CommandReply::Committed(_))), "{reply:?}");
+    }
+
     /// Creates a group on the first `members` nodes, as [`Self::create`] does.
     pub fn create_group(&mut self, group: GroupId, size_blocks: u64, members: usize) -> GroupSpec {
         self.create_group_on(group, size_blocks, &Vec::from_iter(0..members))

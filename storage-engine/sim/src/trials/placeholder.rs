@@ -7,7 +7,7 @@ use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_core::event::{Command, CommandReply, GroupSpec, GroupStatus, HistoryStep, RepairStep};
 use cairn_format::lost::is_placeholder;
 
-use crate::cluster::{Cluster, Setup, disk_id, ops};
+use crate::cluster::{Cluster, Setup, commands, disk_id, ops};
 use crate::mutant::Mutant;
 
 const VOLUME: GroupId = GroupId(2);
@@ -29,15 +29,7 @@ pub(super) fn check(seed: u64, mutant: Mutant) {
     let spec: GroupSpec = cluster.create_group(VOLUME, 16, 3);
     let (device, group, target) = (cluster.open(0, &spec), VOLUME, SnapshotId(1));
     cluster.call(0, device, ops::write(0, CONTENT.to_vec())).unwrap();
-    cluster
-        .command(
-            0,
-            Command::CreateSnapshot {
-                group,
-                snapshot: target,
-            },
-        )
-        .unwrap();
+    cluster.demand(0, commands::create_snapshot(group, target));
     (2..12).for_each(|byte| drop(cluster.call(0, device, ops::write(0, vec![byte; 4096])).unwrap()));
     cluster.close(0, device);
     for node in cluster.quiesce(&spec) {
@@ -54,9 +46,7 @@ pub(super) fn check(seed: u64, mutant: Mutant) {
     cluster.tell(0, Command::Repair(VOLUME, RepairStep::SetDonors(Vec::new())));
 
     let snapshot: SnapshotId = SnapshotId(2);
-    cluster
-        .command(0, Command::History(VOLUME, HistoryStep::Revert { snapshot, target }))
-        .unwrap();
+    cluster.demand(0, Command::History(VOLUME, HistoryStep::Revert { snapshot, target }));
     let stands_in = |bytes: &Bytes| is_placeholder(bytes, crc32c::crc32c(&CONTENT));
     let is_written = |cluster: &Cluster| !cluster.nodes[0].disk.find_old(0, stands_in).is_empty();
     assert!(

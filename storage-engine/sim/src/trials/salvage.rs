@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp};
 use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{Command, DeviceId, GroupSpec, MemberChange, Salvage};
+use cairn_core::event::{Command, DeviceId, GroupSpec, MemberChange};
 use cairn_history::rng::Rng;
 
 use crate::cluster::{Cluster, MILLISECOND, Setup, commands, member, ops, read_bytes};
@@ -169,12 +169,7 @@ impl Disaster {
 
     fn salvage(&mut self) {
         self.cluster.is_salvaged = true;
-        let salvage = Salvage {
-            survivor: member(self.survivor),
-            replica_last: REPLICA_LAST,
-            generation: 1,
-        };
-        let command = commands::change_members(VOLUME, MemberChange::Salvage(salvage));
+        let command: Command = commands::salvage(VOLUME, member(self.survivor), REPLICA_LAST);
         if self.rng.chance(60) {
             self.cluster.start_command(self.survivor, command.clone());
             self.cluster.run(Duration::from_nanos(self.rng.below(MILLISECOND)));

@@ -13,7 +13,7 @@ use cairn_core::membership::Membership;
 use cairn_history::rng::Rng;
 
 use crate::aim::Strike;
-use crate::cluster::{Cluster, MILLISECOND, Notice, SECOND, Setup, member};
+use crate::cluster::{Cluster, MILLISECOND, Notice, SECOND, Setup, commands, member};
 use crate::mutant::Mutant;
 use crate::workload::Workload;
 
@@ -103,11 +103,7 @@ impl Walk {
         self.tell_gateway(&members);
         if self.load.is_none() {
             let data: Vec<u8> = vec![0, self.rng.draw().to_le_bytes()[0]];
-            let command: Command = Command::Propose {
-                group,
-                data: data.into(),
-            };
-            self.cluster.start_command(leader, command);
+            self.cluster.start_command(leader, commands::propose(data));
         }
         let all: Vec<Member> = members.all().copied().collect();
         let chosen: Member = all[self.rng.pick(all.len())];

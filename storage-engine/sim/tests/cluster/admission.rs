@@ -59,7 +59,7 @@ fn small_witness() -> Cluster {
 
 fn snapshot(cluster: &mut Cluster, spec: &GroupSpec) -> Base {
     assert_eq!(write(cluster, spec, VOLUME_MIB, 1), VOLUME_MIB);
-    cluster.command(0, commands::create_snapshot(VOLUME, OLD)).unwrap();
+    cluster.demand(0, commands::create_snapshot(VOLUME, OLD));
     cluster.run(Duration::from_secs(2));
     Base {
         group: VOLUME,
@@ -93,12 +93,12 @@ fn revert_that_fills_the_witness() -> (Cluster, GroupSpec) {
     let spec = with_witness(&mut cluster, VOLUME, None);
     snapshot(&mut cluster, &spec);
     assert_eq!(write(&mut cluster, &spec, VOLUME_MIB, 2), VOLUME_MIB);
-    cluster.command(0, commands::detach(&spec, true)).unwrap();
+    cluster.demand(0, commands::detach(&spec, true));
     cluster.run(Duration::from_secs(2));
     cluster.crash(1);
     let (snapshot, target) = (SnapshotId(2), OLD);
     let revert = Command::History(VOLUME, HistoryStep::Revert { snapshot, target });
-    cluster.command(0, revert).unwrap();
+    cluster.demand(0, revert);
     cluster.run(Duration::from_secs(10));
     assert!(cluster.status(0, VOLUME).history.obstacle.is_some());
     (cluster, spec)
@@ -116,9 +116,7 @@ fn a_revert_that_fills_the_witness_goes_on_alone() {
 #[test]
 fn a_revert_that_fills_the_witness_can_be_cancelled() {
     let (mut cluster, spec) = revert_that_fills_the_witness();
-    cluster
-        .command(0, Command::History(VOLUME, HistoryStep::Cancel))
-        .unwrap();
+    cluster.demand(0, Command::History(VOLUME, HistoryStep::Cancel));
     cluster.run(Duration::from_secs(20));
     assert!(cluster.status(0, VOLUME).holder.is_nobody());
     assert_contains(&mut cluster, &spec, 2);

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, Tag};
-use cairn_api::ids::{GroupId, SnapshotId};
-use cairn_core::event::{Command, DeviceId, GroupSpec};
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops, read_bytes};
+use cairn_api::ids::SnapshotId;
+use cairn_core::event::{DeviceId, GroupSpec};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, ops, read_bytes};
 use cairn_sim::disk::timing::DiskCaps;
 
 use crate::common::VOLUME;
@@ -135,8 +135,7 @@ impl Scene {
         for number in 0..VOLUME_BYTES / PIECE {
             cluster.write(0, device, number * PIECE, vec![number as u8; PIECE as usize]);
         }
-        let (group, snapshot): (GroupId, SnapshotId) = (VOLUME, SNAPSHOT);
-        cluster.command(0, Command::CreateSnapshot { group, snapshot }).unwrap();
+        cluster.demand(0, commands::create_snapshot(VOLUME, SNAPSHOT));
         Self { cluster, spec, device }
     }
 
@@ -301,11 +300,7 @@ fn a_deleted_snapshot_is_an_error_and_a_closed_device_leaves_nothing_behind() {
     let mut backup: User = scene.backup(3);
     backup.poll(&mut scene.cluster);
     scene.cluster.close(3, backup.device);
-    let (group, snapshot): (GroupId, SnapshotId) = (VOLUME, SNAPSHOT);
-    scene
-        .cluster
-        .command(0, Command::DeleteSnapshot { group, snapshot })
-        .unwrap();
+    scene.cluster.demand(0, commands::delete_snapshot(VOLUME, SNAPSHOT));
     scene.cluster.run(Duration::from_secs(1));
     assert!(!scene.cluster.nodes[3].running_core().holds_volumes());
     let device: DeviceId = scene.backup(3).device;

@@ -8,7 +8,7 @@ use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{Command, CommandReply, DamageCounts, DeviceId, GroupSpec, ScrubReport, ScrubRequest};
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::Cluster;
+use cairn_sim::cluster::{Cluster, commands};
 
 use crate::lost_blocks::{is_readable, on_small_disks, place, run_pass, scrub, sole_replica, write};
 
@@ -134,9 +134,7 @@ fn a_surface_scan_waits_out_an_outage_and_suspects_nothing() {
     let (mut cluster, _, device) = sole_replica();
     overwrite(&mut cluster, device, 1024);
     let bytes_per_s: Option<u64> = Some(16 << 20);
-    cluster
-        .command(0, Command::Scrub(ScrubRequest::BeginSurface { bytes_per_s }))
-        .unwrap();
+    cluster.demand(0, Command::Scrub(ScrubRequest::BeginSurface { bytes_per_s }));
     cluster.run(Duration::from_millis(400));
     cluster.nodes[0].disk.read_errors_percent = 100;
     cluster.run(Duration::from_secs(30));
@@ -175,8 +173,7 @@ fn a_repair_that_does_not_read_back_for_some_seconds_does_not_fail_the_disk() {
     let place: u64 = place(&cluster, 1);
     cluster.nodes[0].disk.spoil(place);
     cluster.nodes[0].disk.is_out_of_spares = true;
-    let begin: ScrubRequest = ScrubRequest::Begin { bytes_per_s: FAST };
-    cluster.command(0, Command::Scrub(begin)).unwrap();
+    cluster.demand(0, commands::scrub(FAST));
     cluster.run(Duration::from_secs(7));
     cluster.nodes[0].disk.clear_unreadable();
     cluster.run(Duration::from_secs(7));
@@ -250,7 +247,7 @@ fn crashes_in_any_state_of_a_quarantine_lose_nothing() {
                 bad.iter().for_each(|offset| cluster.nodes[0].disk.spoil(*offset));
                 cluster.nodes[0].disk.is_out_of_spares = rng.below(4) > 0;
                 let begin: ScrubRequest = ScrubRequest::BeginSurface { bytes_per_s: FAST };
-                cluster.command(0, Command::Scrub(begin)).unwrap();
+                cluster.demand(0, Command::Scrub(begin));
             }
             let piece: u64 = rng.below(fills.len() as u64);
             fills[piece as usize] = rng.between(1, 255) as u8;
@@ -290,7 +287,7 @@ fn withholding_bad_segments() -> Cluster {
     });
     assert!(is_lifted, "{}", cluster.describe_space());
     cluster.create_group_on(GroupId(9), 8, &[0]);
-    cluster.command(0, Command::Scrub(scan)).unwrap();
+    cluster.demand(0, Command::Scrub(scan));
     cluster.run(Duration::from_secs(400));
     assert!(cluster.space_of(0).dead >= 10, "{}", cluster.describe_space());
     cluster

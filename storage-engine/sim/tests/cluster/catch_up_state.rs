@@ -186,8 +186,7 @@ fn snapshots_are_part_of_the_state() {
         let mut stage = Stage::new(setup, 2000);
         let leader = stage.leader;
         let ask = |stage: &mut Stage, command: Command| {
-            let reply = stage.cluster.command(leader, command);
-            assert!(reply.is_ok(), "{reply:?}");
+            stage.cluster.demand(leader, command);
             stage.load.run(&mut stage.cluster, 300 * MILLISECOND);
         };
         let group = VOLUME;
@@ -220,8 +219,7 @@ fn a_snapshot_that_was_deleted_during_the_transfer_is_never_read_incomplete() {
     stage.leave_behind();
     stage
         .cluster
-        .command(leader, Command::CreateSnapshot { group, snapshot })
-        .unwrap();
+        .demand(leader, Command::CreateSnapshot { group, snapshot });
     stage.load.run(&mut stage.cluster, 3 * SECOND);
     stage.load.drain(&mut stage.cluster, 10 * SECOND);
     let (offset, length): (u64, u32) = (1700 * 4096, 1 << 20);
@@ -230,9 +228,7 @@ fn a_snapshot_that_was_deleted_during_the_transfer_is_never_read_incomplete() {
     stage.cluster.start(follower);
     stage.await_receiving();
     let cluster: &mut Cluster = &mut stage.cluster;
-    cluster
-        .command(leader, Command::DeleteSnapshot { group, snapshot })
-        .unwrap();
+    cluster.demand(leader, Command::DeleteSnapshot { group, snapshot });
     let has_it = |cluster: &Cluster| {
         let map = cluster.nodes[follower].core.as_ref().and_then(|core| core.map(VOLUME));
         map.is_some_and(|map| map.snapshot(snapshot).is_some())

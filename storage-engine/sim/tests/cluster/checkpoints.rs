@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_api::block::BlockOp;
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_api::units::BLOCK_BYTES;
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec};
+use cairn_core::event::{Command, DeviceId, GroupSpec};
 use cairn_core::log::recovery::Row;
 use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor};
 use cairn_sim::cluster::{Cluster, SECOND, Setup, commands};
@@ -265,10 +265,7 @@ fn commands_of_the_meta_group_outlive_checkpoints_and_restarts() {
     cluster.await_leader(GroupId::META, Duration::from_secs(10));
     for round in 0..3_u8 {
         for i in 0..4 {
-            let data = Bytes::from(vec![16 * round + i; 6000]);
-            let group = GroupId::META;
-            let reply = cluster.command(0, Command::Propose { group, data });
-            assert!(matches!(reply, Ok(CommandReply::Committed(_))), "{reply:?}");
+            cluster.commit(0, commands::propose(vec![16 * round + i; 6000]));
         }
         let volume = cluster.create_group(GroupId(2 + u64::from(round)), BLOCKS, 1);
         let device = cluster.open(0, &volume);
@@ -297,9 +294,7 @@ fn the_log_comes_round_to_where_commands_were() {
     for round in 0..100_u8 {
         let data = Bytes::from(vec![round; 100 + 50 * usize::from(round)]);
         wanted.push(data.clone());
-        let group = GroupId::META;
-        let reply = cluster.command(0, Command::Propose { group, data });
-        assert!(matches!(reply, Ok(CommandReply::Committed(_))), "{reply:?}");
+        cluster.commit(0, commands::propose(data));
         for place in 0..32 {
             let data = Bytes::from(vec![round; 16 * BLOCK_BYTES as usize]);
             let offset = place * 16 * BLOCK_BYTES;
@@ -331,12 +326,9 @@ fn commands_are_sent_from_where_they_were_moved_to() {
         cluster.write(leader, device, offset, vec![1; 1 << 20]);
     };
     cluster.isolate(behind);
-    let group = GroupId::META;
     for round in 0..12_u8 {
         for _ in 0..10 {
-            let data = Bytes::from(vec![round; 100_000]);
-            let reply = cluster.command(leader, Command::Propose { group, data });
-            assert!(matches!(reply, Ok(CommandReply::Committed(_))), "{reply:?}");
+            cluster.commit(leader, commands::propose(vec![round; 100_000]));
         }
         write(&mut cluster, 0);
     }

@@ -186,7 +186,7 @@ fn sectors_that_do_not_take_a_repair_fail_the_scrub_and_do_not_stop_collection()
 fn a_segment_with_one_known_bad_sector_is_wholly_readable_once_it_is_free() {
     const BLOCKS: u64 = 2048;
     let (mut cluster, _, device) = on_small_disks(1, BLOCKS);
-    cluster.command(0, Command::Scrub(ScrubRequest::Stop)).unwrap();
+    cluster.demand(0, Command::Scrub(ScrubRequest::Stop));
     overwrite(&mut cluster, device, BLOCKS);
     let geometry = cluster.nodes[0].config.geometry;
     let segment: u32 = geometry.segment_of(place(&cluster, 1024)).unwrap();

@@ -8,11 +8,11 @@ use cairn_api::ids::{Epoch, GroupId, LogIndex, ReplicaId, SnapshotId};
 use cairn_api::units::Lba;
 use cairn_core::config::ComparisonMode;
 use cairn_core::event::{
-    Base, Command, CommandReply, Comparison, ComparisonPace, DeviceId, Event, GroupSpec, Member, MemberChange, Salvage,
+    Base, Command, CommandReply, Comparison, ComparisonPace, DeviceId, Event, GroupSpec, Member, MemberChange,
 };
 use cairn_format::entry::EntryHeader;
 use cairn_format::peer::{PeerEntry, PeerMessage, RaftKind, RaftMessage};
-use cairn_sim::cluster::{Cluster, SECOND, Setup, disk_id, node_id, ops, read_bytes};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, disk_id, node_id, ops, read_bytes};
 
 use crate::common::{VOLUME, with_device};
 
@@ -71,9 +71,7 @@ impl Scene {
     }
 
     fn set_mode(&mut self, mode: ComparisonMode) {
-        self.cluster
-            .command(0, Command::SetComparison(mode, Vec::new()))
-            .unwrap();
+        self.cluster.demand(0, Command::SetComparison(mode, Vec::new()));
     }
 
     /// The nodes lose a write while nothing is compared, and restart: only their maps tell.
@@ -101,21 +99,15 @@ impl Scene {
         let difference = self.cluster.differences[&VOLUME].clone();
         let recorded = Command::SetComparison(ComparisonMode::On, vec![(VOLUME, difference)]);
         for node in nodes {
-            self.cluster.command(*node, recorded.clone()).unwrap();
+            self.cluster.demand(*node, recorded.clone());
         }
     }
 
     /// Salvages the volume from a node, and reads the disputed block there.
     fn salvage_and_read(&mut self, node: usize) -> Bytes {
         self.cluster.is_salvaged = true;
-        let change = MemberChange::Salvage(Salvage {
-            survivor: self.spec.members[node],
-            replica_last: ReplicaId(3),
-            generation: 1,
-        });
-        self.cluster
-            .command(node, Command::ChangeMembers { group: VOLUME, change })
-            .unwrap();
+        let salvage = commands::salvage(VOLUME, self.spec.members[node], ReplicaId(3));
+        self.cluster.demand(node, salvage);
         let device = self.cluster.open(node, &self.spec);
         let read = self
             .cluster
@@ -134,8 +126,7 @@ impl Scene {
     fn change(&mut self, change: MemberChange) -> Result<CommandReply, String> {
         let mut ask = || {
             self.cluster.run(Duration::from_secs(1));
-            let group = VOLUME;
-            let answer = self.cluster.command(0, Command::ChangeMembers { group, change });
+            let answer = self.cluster.command(0, commands::change_members(VOLUME, change));
             answer.map_err(|error| error.to_string())
         };
         ask().or_else(|_| ask()).or_else(|_| ask())
@@ -463,7 +454,7 @@ fn a_replica_puts_off_its_campaign_until_it_knows_whether_it_is_set_aside() {
     let mut scene = Scene::new(10, 3);
     for node in [1, 2] {
         let unknown = Command::SetComparison(ComparisonMode::Unknown, Vec::new());
-        scene.cluster.command(node, unknown).unwrap();
+        scene.cluster.demand(node, unknown);
     }
     scene.cluster.crash(0);
     scene.cluster.run(Duration::from_millis(2800));
@@ -476,10 +467,7 @@ fn a_clone_does_not_read_from_a_replica_that_is_set_aside() {
     let mut scene = Scene::new(11, 3);
     scene.diverge(&[2]);
     let (group, snapshot) = (VOLUME, SnapshotId(1));
-    scene
-        .cluster
-        .command(0, Command::CreateSnapshot { group, snapshot })
-        .unwrap();
+    scene.cluster.demand(0, Command::CreateSnapshot { group, snapshot });
     scene.compare();
     scene.write(0);
     scene.cluster.run(A_WHILE);
@@ -508,10 +496,7 @@ fn a_clone_is_not_led_where_its_base_is_set_aside() {
     let mut scene = Scene::new(12, 3);
     scene.diverge(&[2]);
     let (group, snapshot, blocks) = (VOLUME, SnapshotId(1), LEAVES * 512);
-    scene
-        .cluster
-        .command(0, Command::CreateSnapshot { group, snapshot })
-        .unwrap();
+    scene.cluster.demand(0, Command::CreateSnapshot { group, snapshot });
     scene.compare();
     scene.write(0);
     scene.cluster.run(A_WHILE);

@@ -33,7 +33,7 @@ fn replay(cluster: &mut Cluster, node: usize) -> (Option<LogIndex>, usize) {
 fn propose(cluster: &mut Cluster, count: usize) -> LogIndex {
     let command = commands::propose(vec![7; 256 << 10]);
     for _ in 0..count {
-        cluster.command(0, command.clone()).unwrap();
+        cluster.demand(0, command.clone());
         cluster.run(Duration::from_millis(200));
     }
     cluster.status(0, META).applied
@@ -87,9 +87,7 @@ fn who_was_away_or_came_later_begins_at_the_cut_whenever_the_power_fails() {
                 cluster.start(2);
             } else {
                 let change = MemberChange::AddLearner(newcomer(4, 3));
-                cluster
-                    .command(0, Command::ChangeMembers { group: META, change })
-                    .unwrap();
+                cluster.demand(0, Command::ChangeMembers { group: META, change });
             }
             assert!((0..500_000).any(|_| cluster.status(node, META).first > behind));
             cluster.run(Duration::from_micros(400 * moment));

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, GroupStatus, ScrubRequest};
+use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, GroupStatus};
 use cairn_format::frame;
-use cairn_sim::cluster::{Cluster, Setup, checksums_of, ops};
+use cairn_sim::cluster::{Cluster, Setup, checksums_of, commands, ops};
 
 const HARMED: GroupId = GroupId(2);
 const OTHER: GroupId = GroupId(3);
@@ -111,19 +111,12 @@ fn a_page_that_is_lost_at_a_start_costs_its_replica_only() {
             assert!(reported(&mut cluster).is_none(), "it is not dropped");
             check(&mut cluster, 0, &other);
             check(&mut cluster, 0, &harmed);
-            let again: Command = Command::CreateGroup {
-                spec: harmed.clone(),
-                replica: harmed.members[0].replica,
-            };
-            assert!(cluster.command(0, again).is_err(), "it is made again under its number");
+            let again = cluster.make_replica(0, &harmed, harmed.members[0].replica);
+            assert!(again.is_err(), "it is made again under its number");
             restart(&mut cluster);
             cluster.nodes[0].disk.clear_unreadable();
         }
-        let successor: Command = Command::CreateGroup {
-            spec: harmed,
-            replica: ReplicaId(9),
-        };
-        cluster.execute(0, successor);
+        cluster.add_replica(0, &harmed, ReplicaId(9));
     }
 }
 
@@ -181,8 +174,7 @@ fn a_scrub_that_finds_a_damaged_header_has_the_log_cut_past_it() {
             1 => disk.flip(frames[frames.len() / 2] + 77),
             _ => disk.spoil(frames[frames.len() - 3]),
         }
-        let scrub: Command = Command::Scrub(ScrubRequest::Begin { bytes_per_s: None });
-        cluster.execute(0, scrub);
+        cluster.execute(0, commands::scrub(None));
         cluster.run(Duration::from_secs(1));
         assert_eq!(cluster.space.checkpoints, 1);
         restart(&mut cluster);

@@ -83,10 +83,7 @@ fn a_full_disk_takes_writes_once_it_has_grown() {
         scene.grow(size_bytes);
         assert_eq!(scene.write_up_to(WRITES), Ok(()), "seed {seed}");
         // It would overwrite data if it still took the old place of the second superblock for its own.
-        scene
-            .cluster
-            .command(0, Command::Scrub(ScrubRequest::BeforeStop))
-            .unwrap();
+        scene.cluster.demand(0, Command::Scrub(ScrubRequest::BeforeStop));
         scene.cluster.run(Duration::from_secs(2));
         scene.crash_and_check();
     }

@@ -101,12 +101,8 @@ fn a_state_that_was_received_is_read_with_its_snapshots() {
         );
         cluster.write(0, device, lba * BLOCK_BYTES, data);
         match write {
-            15 => drop(cluster.command(2, Command::Checkpoint).unwrap()),
-            20 | 100 => drop(
-                cluster
-                    .command(0, commands::create_snapshot(VOLUME, SnapshotId(write)))
-                    .unwrap(),
-            ),
+            15 => cluster.demand(2, Command::Checkpoint),
+            20 | 100 => cluster.demand(0, commands::create_snapshot(VOLUME, SnapshotId(write))),
             29 => cluster.kill(2),
             _ => {}
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_api::block::{BlockError, BlockOp, BlockReply};
 use cairn_api::client::ClientId;
 use cairn_api::holder::Holder;
-use cairn_core::event::{AttachmentChange, Command, CommandError, CommandReply, DeviceId, GroupSpec};
+use cairn_core::event::{AttachmentChange, CommandError, CommandReply, DeviceId, GroupSpec};
 
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, node_id, ops, read_bytes};
 use cairn_sim::workload::Workload;
@@ -306,8 +306,7 @@ fn hand(
     spec: &GroupSpec,
     change: AttachmentChange,
 ) -> Result<CommandReply, CommandError> {
-    let spec = spec.clone();
-    cluster.command(node, Command::Attach { spec, change })
+    cluster.command(node, commands::attach(spec, change))
 }
 
 /// Hands the volume to the client and opens it at that node, as an engine does for a connection.

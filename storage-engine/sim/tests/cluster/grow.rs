@@ -127,8 +127,7 @@ fn a_snapshot_keeps_its_size() {
     let device = cluster.open(1, &spec);
     let (group, snapshot) = (VOLUME, SnapshotId(1));
     let leader = cluster.await_leader(VOLUME, Duration::from_secs(10));
-    let made = cluster.command(leader, Command::CreateSnapshot { group, snapshot });
-    assert!(matches!(made, Ok(CommandReply::Committed(_))), "{made:?}");
+    cluster.commit(leader, Command::CreateSnapshot { group, snapshot });
     assert_eq!(resize(&mut cluster, LARGER), Ok(CommandReply::Done));
     tell(&mut cluster, 1, LARGER);
     cluster.perform(1, device, write(LARGER - 1));

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use cairn_api::block::BlockOp;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, ScrubRequest, SpaceStatus};
+use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, SpaceStatus};
 use cairn_format::anchor::ANCHOR_OFFSETS;
 use cairn_format::directory::Directory;
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, Setup, ops};
+use cairn_sim::cluster::{Cluster, Setup, commands, ops};
 use cairn_sim::disk::Lie;
 
 use crate::common::{VOLUME, with_volume};
@@ -392,10 +392,7 @@ fn a_corrupt_chunk_of_the_directory_is_reported_by_an_export_and_replaced_by_a_s
     disk.cluster.nodes[0].disk.flip(oldest * BLOCK_BYTES + 100);
     let doubts = |disk: &Disk| disk.cluster.region(0).image(VOLUME, None).unwrap().doubts();
     assert!(doubts(&disk)[0].contains("the directory of the block maps is damaged"));
-    let scrub: Command = Command::Scrub(ScrubRequest::Begin {
-        bytes_per_s: Some(1 << 30),
-    });
-    disk.cluster.execute(0, scrub);
+    disk.cluster.execute(0, commands::scrub(Some(1 << 30)));
     disk.cluster.run(Duration::from_secs(2));
     assert_eq!(doubts(&disk), [""; 0]);
     disk.restart();
@@ -440,14 +437,7 @@ fn scrubbing_and_a_status_request_walk_a_map_in_steps() {
         )
         .unwrap();
     assert!(cluster.space_of(0).map_pages_read <= read_before + 128);
-    cluster
-        .command(
-            0,
-            Command::Scrub(ScrubRequest::Begin {
-                bytes_per_s: Some(1 << 30),
-            }),
-        )
-        .unwrap();
+    cluster.demand(0, commands::scrub(Some(1 << 30)));
     let is_bloated = |cluster: &Cluster| cluster.nodes[0].block_map(spec.group).leaves_bytes() as u64 > 2 * LITTLE;
     assert!(!cluster.run_until(Duration::from_secs(15), is_bloated));
     assert!(
@@ -460,7 +450,7 @@ fn a_lower_limit_evicts_leaves_from_a_running_core() {
     let mut disk: Disk = Disk::new(10, 64, 1 << 30);
     disk.overwrite(3000);
     assert!(disk.cluster.space_of(0).map_bytes > 4 * LITTLE);
-    disk.cluster.command(0, Command::SetMapMemory(LITTLE)).unwrap();
+    disk.cluster.demand(0, Command::SetMapMemory(LITTLE));
     disk.overwrite(300);
     disk.checkpoint();
     assert!(disk.cluster.space_of(0).map_bytes <= LITTLE);

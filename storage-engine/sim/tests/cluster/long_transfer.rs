@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use cairn_api::ids::{LogIndex, ReplicaId};
-use cairn_core::event::{Command, CommandReply, GroupSpec, MemberChange, SpaceStatus};
-use cairn_format::member::Salvage;
+use cairn_core::event::{Command, CommandReply, GroupSpec, SpaceStatus};
 use cairn_sim::cluster::{Cluster, SECOND, Setup, commands};
 
 use super::ledger::{LOCAL, MIB, SHARED, Volume, at_random, in_order};
@@ -35,7 +34,7 @@ impl Scene {
         volume.serve(&mut cluster, 8, in_order(SIZE / 2, 8));
         cluster.run(Duration::from_secs(1));
         let own: CommandReply = cluster.command(RECEIVER, Command::Digest(SHARED)).unwrap();
-        cluster.command(RECEIVER, Command::Checkpoint).unwrap();
+        cluster.demand(RECEIVER, Command::Checkpoint);
         cluster.run(Duration::from_secs(1));
         cluster.crash(RECEIVER);
         volume.serve(&mut cluster, 64, in_order(SIZE, 1));
@@ -134,12 +133,7 @@ fn the_last_replica_is_exported_and_salvaged_as_it_was_before_the_transfer() {
         assert!(scene.cluster.space_of(RECEIVER).live_blocks > SIZE);
         assert_eq!(scene.cluster.check_exports(RECEIVER), 1);
         scene.cluster.is_salvaged = true;
-        let salvage: Salvage = Salvage {
-            survivor: scene.spec.members[RECEIVER],
-            replica_last: ReplicaId(3),
-            generation: 1,
-        };
-        let command: Command = commands::change_members(SHARED, MemberChange::Salvage(salvage));
+        let command: Command = commands::salvage(SHARED, scene.spec.members[RECEIVER], ReplicaId(3));
         scene.cluster.start_command(RECEIVER, command.clone());
         scene.cluster.run(Duration::from_millis(pause_ms));
         scene.restart(RECEIVER, Duration::ZERO);

@@ -39,7 +39,7 @@ pub fn scrub(cluster: &mut Cluster, node: usize) -> DamageCounts {
 
 /// Returns the report of the last whole pass.
 pub fn run_pass(cluster: &mut Cluster, node: usize, request: ScrubRequest) -> Option<ScrubReport> {
-    cluster.command(node, Command::Scrub(request)).unwrap();
+    cluster.demand(node, Command::Scrub(request));
     for _ in 0..3000 {
         cluster.run(Duration::from_millis(100));
         if let Ok(CommandReply::Scrub(ScrubStatus {
@@ -77,16 +77,14 @@ pub fn is_readable(cluster: &mut Cluster, device: DeviceId, lba: u64) -> bool {
 fn a_revert_that_met_a_read_error_is_repaired_from_its_snapshot() {
     let (mut cluster, spec, device) = sole_replica();
     let (group, snapshot, target): (GroupId, SnapshotId, SnapshotId) = (VOLUME, SnapshotId(2), SnapshotId(1));
-    cluster.command(0, commands::create_snapshot(group, target)).unwrap();
+    cluster.demand(0, commands::create_snapshot(group, target));
     let unreadable: u64 = place(&cluster, 1);
     cluster.write(0, device, BLOCK_BYTES, vec![6; BLOCK_SIZE as usize]);
     cluster.close(0, device);
     cluster.run(Duration::from_secs(1));
     cluster.nodes[0].disk.spoil(unreadable);
-    cluster.command(0, commands::detach(&spec, true)).unwrap();
-    cluster
-        .command(0, Command::History(group, HistoryStep::Revert { snapshot, target }))
-        .unwrap();
+    cluster.demand(0, commands::detach(&spec, true));
+    cluster.demand(0, Command::History(group, HistoryStep::Revert { snapshot, target }));
     cluster.run(Duration::from_secs(6));
     let device: DeviceId = cluster.open(0, &spec);
     assert!(!is_readable(&mut cluster, device, 1));
@@ -213,8 +211,8 @@ fn a_scrub_repairs_the_commands_of_the_meta_group() {
     cluster.create_group(group, 0, 3);
     let leader: usize = cluster.await_leader(group, Duration::from_secs(10));
     let (applied, data): (LogIndex, Bytes) = (LogIndex(0), vec![0xA7; BLOCK_SIZE as usize].into());
-    cluster.command(leader, Command::StartApply { group, applied }).unwrap();
-    cluster.command(leader, commands::propose(data.clone())).unwrap();
+    cluster.demand(leader, Command::StartApply { group, applied });
+    cluster.demand(leader, commands::propose(data.clone()));
     cluster.run(Duration::from_secs(1));
     let node = &mut cluster.nodes[leader];
     let mut offsets = (node.config.geometry.segment_offset(0)..).step_by(BLOCK_SIZE as usize);
@@ -285,7 +283,7 @@ fn a_learner_that_waits_at_a_corrupt_block_is_not_promoted() {
     let learner: Member = newcomer(4, 3);
     cluster.make_replica(3, &spec, learner.replica).unwrap();
     let change = |change: MemberChange| Command::ChangeMembers { group: VOLUME, change };
-    cluster.command(0, change(MemberChange::AddLearner(learner))).unwrap();
+    cluster.demand(0, change(MemberChange::AddLearner(learner)));
     for _ in 0..30 {
         cluster.run(Duration::from_millis(300));
         assert!(

@@ -68,7 +68,7 @@ fn a_forced_detach_gives_the_volume_to_one_other_machine() {
     let (mut cluster, spec) = cluster(2);
     let first = open(&mut cluster, &spec, 1);
     cluster.call(0, first, write(1)).unwrap();
-    cluster.command(1, commands::detach(&spec, true)).unwrap();
+    cluster.demand(1, commands::detach(&spec, true));
     cluster.run(Duration::from_secs(1));
     let [second, third] = [2, 3].map(|host| open(&mut cluster, &spec, host));
     cluster.call(0, second, write(2)).unwrap();

@@ -108,9 +108,7 @@ fn points_stay_on_an_empty_disk_to_which_many_volumes_write() {
 fn a_revert_that_fills_the_disk_says_so_and_can_be_cancelled() {
     let (mut cluster, spec, tenth) = start();
     write(&mut cluster, 0, &spec, 0..4 * tenth, 1);
-    cluster
-        .command(0, commands::create_snapshot(VOLUME, SnapshotId(1)))
-        .unwrap();
+    cluster.demand(0, commands::create_snapshot(VOLUME, SnapshotId(1)));
     write(&mut cluster, 0, &spec, 0..4 * tenth, 2);
     assert!(step(
         &mut cluster,

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp};
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
-use cairn_core::event::{Command, CommandReply, DamageCounts, DeviceId, GroupSpec};
+use cairn_core::event::{DamageCounts, DeviceId, GroupSpec};
 use cairn_core::map::MapRun;
 
 use cairn_history::content::{self, SECTOR};
@@ -349,10 +348,7 @@ fn a_meta_replica_fetches_commands_that_its_disk_has_lost() {
     }
     let leader = cluster.await_leader(GroupId::META, Duration::from_secs(10));
     for i in 0..20_u8 {
-        let group = GroupId::META;
-        let data = Bytes::from(vec![0xA0 + i; 6000]);
-        let reply = cluster.command(leader, Command::Propose { group, data });
-        assert!(matches!(reply, Ok(CommandReply::Committed(_))), "{reply:?}");
+        cluster.commit(leader, commands::propose(vec![0xA0 + i; 6000]));
     }
     cluster.run(Duration::from_secs(1));
     let victim = (leader + 1) % 3;

@@ -7,7 +7,7 @@ use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::config::ScrubSettings;
 use cairn_core::event::{Command, CommandReply, DamageCounts, ScrubReport, ScrubRequest, ScrubStatus};
-use cairn_sim::cluster::{Cluster, Setup};
+use cairn_sim::cluster::{Cluster, Setup, commands};
 
 const SIZES: [u64; 3] = [600, 3000, 40];
 /// In all volumes together.
@@ -51,8 +51,7 @@ fn quiet() -> Cluster {
 }
 
 fn begin(cluster: &mut Cluster, node: usize, bytes_per_s: u64) {
-    let bytes_per_s = Some(bytes_per_s);
-    cluster.execute(node, Command::Scrub(ScrubRequest::Begin { bytes_per_s }));
+    cluster.execute(node, commands::scrub(Some(bytes_per_s)));
 }
 
 fn status(cluster: &mut Cluster, node: usize) -> ScrubStatus {

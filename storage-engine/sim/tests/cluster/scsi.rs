@@ -74,7 +74,7 @@ fn reservations_survive_replay_checkpoints_and_a_state_transfer() {
                 table
             );
             for node in cluster.quiesce(&spec) {
-                cluster.command(node, Command::Checkpoint).unwrap();
+                cluster.demand(node, Command::Checkpoint);
                 cluster.run(Duration::from_secs(2));
                 assert_eq!(cluster.last_table(node).unwrap().groups[0].reservations, table);
             }
@@ -92,7 +92,7 @@ fn a_former_holder_cannot_change_the_reservations() {
     cluster.call(0, old, store(1)).unwrap();
     cluster.isolate(0);
     let late: Tag = cluster.submit(0, old, store(9));
-    cluster.command(1, Command::Detach { spec, force: true }).unwrap();
+    cluster.demand(1, Command::Detach { spec, force: true });
     cluster.heal();
     cluster.run(Duration::from_secs(10));
     assert!(matches!(

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use cairn_api::block::BlockOp;
 use cairn_api::ids::{GroupId, ReplicaId};
-use cairn_core::event::{Command, GroupSpec, Member, MemberChange, Salvage};
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops};
+use cairn_core::event::{Command, GroupSpec, Member, MemberChange};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, ops};
 
 use crate::common::{VOLUME, with_device};
 use crate::members::newcomer;
@@ -109,12 +109,7 @@ fn a_salvage_applies_no_uncommitted_entry_before_it_is_durable() {
     assert!(before.last > before.applied, "nothing is uncommitted");
 
     cluster.hang_disk(0, 3600 * SECOND, false);
-    let change = MemberChange::Salvage(Salvage {
-        survivor: spec.members[0],
-        replica_last: ReplicaId(3),
-        generation: 1,
-    });
-    cluster.start_command(0, Command::ChangeMembers { group: VOLUME, change });
+    cluster.start_command(0, commands::salvage(VOLUME, spec.members[0], ReplicaId(3)));
     cluster.run(Duration::from_secs(1));
     assert_eq!(cluster.status(0, VOLUME).applied, before.applied);
     cluster.heal_disk(0);

@@ -7,7 +7,7 @@ use cairn_api::client::ClientId;
 use cairn_api::ids::{LogIndex, ReplicaId, SnapshotId};
 use cairn_core::event::{
     Account, Admission, AttachmentChange, Command, CommandError, CommandReply, DeviceId, GroupSpec, HistoryStep,
-    Inquiry, MemberChange, Salvage, Since, Standing,
+    Inquiry, Since, Standing,
 };
 use cairn_sim::cluster::{Cluster, Setup, commands, node_id, ops, read_bytes};
 
@@ -100,7 +100,7 @@ impl World {
 
     fn on_leader(&mut self, command: Command) {
         let leader = self.cluster.await_leader(VOLUME, TIMEOUT);
-        self.cluster.command(leader, command).unwrap();
+        self.cluster.demand(leader, command);
     }
 
     fn holds(&mut self, node: usize, device: DeviceId, byte: u8) {
@@ -168,10 +168,7 @@ fn a_revert_ends_older_connections() {
 fn a_fence_ends_connections_only_if_a_round_follows() {
     let mut world = World::new(3);
     let worker = ClientId::standby(7);
-    let hand = |world: &mut World, change| {
-        let spec = world.spec.clone();
-        world.cluster.command(0, Command::Attach { spec, change }).unwrap();
-    };
+    let hand = |world: &mut World, change| world.cluster.demand(0, commands::attach(&world.spec, change));
     let reader = world.open_everywhere(5)[1];
     world.record(0, Standing::default());
     hand(&mut world, AttachmentChange::take(worker, true));
@@ -203,17 +200,9 @@ fn a_salvage_ends_older_readers() {
     world.holds(2, older, 1);
     (0..2).for_each(|node| world.cluster.crash(node));
     world.cluster.run(Duration::from_secs(5));
-    let salvage = Salvage {
-        survivor: world.spec.members[2],
-        replica_last: ReplicaId(3),
-        generation: 1,
-    };
-    let change = MemberChange::Salvage(salvage);
+    let salvage = commands::salvage(VOLUME, world.spec.members[2], ReplicaId(3));
     world.cluster.is_salvaged = true;
-    world
-        .cluster
-        .command(2, Command::ChangeMembers { group: VOLUME, change })
-        .unwrap();
+    world.cluster.demand(2, salvage);
     world.refuses(2, older, READ);
     let newer = world.open(2, 5);
     world.holds(2, newer, 1);
@@ -252,7 +241,7 @@ fn a_standing_only_rises_and_survives_replay_checkpoints_and_a_state_transfer() 
             world.cluster.restart_together(0..3);
             assert_eq!(world.account(2, None).standing, Some(deleted_at(revision)));
             for node in world.cluster.quiesce(&world.spec) {
-                world.cluster.command(node, Command::Checkpoint).unwrap();
+                world.cluster.demand(node, Command::Checkpoint);
                 world.cluster.run(Duration::from_secs(2));
                 assert_eq!(
                     world.cluster.last_table(node).unwrap().groups[0].standing,
@@ -347,8 +336,8 @@ fn a_leader_that_was_rolled_back_is_not_told_when_a_connection_was_opened() {
     world.holds(node, device, 1);
     world.record(leader, deleted_at(6));
     let older = |nodes: &[usize]| Command::SetNodesWithoutStandings(nodes.iter().copied().map(node_id).collect());
-    world.cluster.command(node, older(&[leader])).unwrap();
+    world.cluster.demand(node, older(&[leader]));
     world.holds(node, device, 1);
-    world.cluster.command(node, older(&[(leader + 2) % 3])).unwrap();
+    world.cluster.demand(node, older(&[(leader + 2) % 3]));
     world.refuses(node, device, READ);
 }

@@ -11,7 +11,7 @@ use cairn_catalogue::samples::{add_volume, run, sample};
 use cairn_catalogue::{Catalogue, Sharer, Sharing, SharingChange};
 use cairn_core::event::{AttachmentChange, Command, DeviceId, GroupSpec};
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, read_bytes};
 
 use crate::common::VOLUME;
 
@@ -61,10 +61,7 @@ impl World {
     }
 
     fn fence(&mut self) {
-        let command: Command = Command::Attach {
-            spec: self.spec.clone(),
-            change: self.sharing().fence(),
-        };
+        let command: Command = commands::attach(&self.spec, self.sharing().fence());
         let node: usize = self.rng.pick(NODES);
         self.send(node, &command);
     }
@@ -215,15 +212,7 @@ fn simulate(seed: u64, grants_on_arrival: bool) -> Result<(), String> {
     cluster.create(&spec);
     assert_eq!(add_volume(&mut catalogue, "vm", 16 << 12, &[1, 2, 3]), VOLUME);
     let change: AttachmentChange = AttachmentChange::take(HolderKind::Shared(1), false);
-    cluster
-        .command(
-            0,
-            Command::Attach {
-                spec: spec.clone(),
-                change,
-            },
-        )
-        .unwrap();
+    cluster.demand(0, commands::attach(&spec, change));
     // An anonymous reader is in nobody's way.
     cluster.open(1, &spec);
     let mut world: World = World {

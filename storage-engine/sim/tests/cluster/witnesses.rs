@@ -68,9 +68,7 @@ fn base_on(cluster: &mut Cluster, nodes: [usize; 3]) -> Base {
     write(cluster, 0, &source, 0..CHUNKS, 7);
     let (group, snapshot): (GroupId, SnapshotId) = (VOLUME, SnapshotId(7));
     let leader: usize = cluster.leader(VOLUME).unwrap();
-    cluster
-        .command(leader, Command::CreateSnapshot { group, snapshot })
-        .unwrap();
+    cluster.demand(leader, Command::CreateSnapshot { group, snapshot });
     cluster.run(Duration::from_secs(2));
     Base {
         group,
@@ -183,7 +181,7 @@ fn the_points_of_an_outage_yield_on_the_witness_and_older_ones_stay() {
         }
         write(&mut cluster, 0, &spec, 0..8, round);
         let step: HistoryStep = commands::take_point(round.into());
-        cluster.command(0, Command::History(VOLUME, step)).unwrap();
+        cluster.demand(0, Command::History(VOLUME, step));
         cluster.run(Duration::from_secs(1));
     }
     assert_eq!(cluster.status(0, VOLUME).history.oldest_point_unix_s, Some(1));
