@@ -29,6 +29,14 @@ pub const fn write_zeroes(offset: u64, length: u64, no_hole: bool) -> BlockOp {
     }
 }
 
+pub const fn status(offset: u64, length: u64, extents_max: u32) -> BlockOp {
+    BlockOp::Status {
+        offset,
+        length,
+        extents_max,
+    }
+}
+
 impl Cluster {
     /// Sends a request that returns no data, and asserts that it succeeds.
     #[track_caller]
@@ -45,6 +53,13 @@ impl Cluster {
     /// Reads, and asserts that the read succeeds.
     pub fn read(&mut self, number: usize, device: DeviceId, offset: u64, length: u32) -> Bytes {
         read_bytes(self.call(number, device, read(offset, length)))
+    }
+
+    /// Reads, and asserts that every byte is `byte`.
+    #[track_caller]
+    pub fn assert_filled(&mut self, number: usize, device: DeviceId, offset: u64, length: u32, byte: u8) {
+        let is_filled: bool = self.read(number, device, offset, length) == vec![byte; length as usize];
+        assert!(is_filled, "the {length} bytes at {offset} are not all {byte}");
     }
 
     /// Runs until a request has a reply, which is left to be taken. Returns false if none comes within `limit`.

@@ -71,10 +71,7 @@ fn snapshot(cluster: &mut Cluster, spec: &GroupSpec) -> Base {
 fn assert_contains(cluster: &mut Cluster, spec: &GroupSpec, byte: u8) {
     let device = cluster.open(0, spec);
     for mib in 0..VOLUME_MIB {
-        assert!(
-            cluster.read(0, device, mib << 20, 1 << 20) == vec![byte; 1 << 20],
-            "MiB {mib}"
-        );
+        cluster.assert_filled(0, device, mib << 20, 1 << 20, byte);
     }
 }
 

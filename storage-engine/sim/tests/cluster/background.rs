@@ -39,8 +39,7 @@ fn write(number: u64) -> BlockOp {
 }
 
 fn read(number: u64) -> BlockOp {
-    let (offset, length): (u64, u32) = (small_offset(number), 4096);
-    BlockOp::Read { offset, length }
+    ops::read(small_offset(number), 4096)
 }
 
 fn mixed(number: u64) -> BlockOp {
@@ -52,8 +51,7 @@ fn mixed(number: u64) -> BlockOp {
 }
 
 fn piece(number: u64) -> BlockOp {
-    let (offset, length): (u64, u32) = (number * PIECE % VOLUME_BYTES, PIECE as u32);
-    BlockOp::Read { offset, length }
+    ops::read(number * PIECE % VOLUME_BYTES, PIECE as u32)
 }
 
 impl User {

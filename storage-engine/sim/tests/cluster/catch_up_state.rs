@@ -155,9 +155,7 @@ fn the_mark_is_dropped_when_nobody_needs_it() {
 fn only_what_changed_is_sent() {
     let (mut cluster, spec, device) = with_device(setup(706), 20_000, 3);
     let write = |cluster: &mut Cluster, block: u64, blocks: usize, value: u8| {
-        let (offset, data) = (block * 4096, vec![value; blocks << 12].into());
-        let reply = cluster.call(0, device, BlockOp::Write { offset, data });
-        assert!(reply.is_ok(), "{reply:?}");
+        cluster.write(0, device, block * 4096, vec![value; blocks << 12]);
     };
     (0..40).for_each(|part| write(&mut cluster, part * 64, 64, 7));
     cluster.run(Duration::from_millis(200));

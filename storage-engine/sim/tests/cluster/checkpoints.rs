@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::BlockOp;
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{Command, DeviceId, GroupSpec};
 use cairn_core::log::recovery::Row;
 use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor};
-use cairn_sim::cluster::{Cluster, SECOND, Setup, commands};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, ops};
 
-use crate::common::{VOLUME, with_device};
+use crate::common::{VOLUME, with_device, write_blocks};
 
 const BLOCKS: u64 = 4096;
 
@@ -20,9 +19,7 @@ fn stopped_after(checkpoints: usize) -> (Cluster, GroupSpec) {
     let (mut cluster, spec, device) = with_device(Setup::new(31).with_nodes(1).with_small_disks(128), BLOCKS, 1);
     for round in 0..=checkpoints {
         for place in 0..64 {
-            let data = Bytes::from(vec![round as u8 + 1; 16 * BLOCK_BYTES as usize]);
-            let offset = place * 16 * BLOCK_BYTES;
-            cluster.write(0, device, offset, data);
+            cluster.perform(0, device, write_blocks(place * 16, 16, round as u8 + 1));
         }
         if round < checkpoints {
             cluster.execute(0, Command::Checkpoint);
@@ -93,8 +90,7 @@ fn assert_whole(cluster: &mut Cluster, spec: &GroupSpec, value: u8) {
     cluster.recover(0);
     let device = cluster.open(0, spec);
     for place in 0..64 {
-        let bytes = cluster.read(0, device, place * 16 * BLOCK_BYTES, 16 * BLOCK_BYTES as u32);
-        assert!(bytes.iter().all(|byte| *byte == value), "place {place}");
+        cluster.assert_filled(0, device, place * 16 * BLOCK_BYTES, 16 * BLOCK_BYTES as u32, value);
     }
 }
 
@@ -201,8 +197,7 @@ fn begin_segment(cluster: &mut Cluster, spec: &GroupSpec, takes: u64) -> (Device
     };
     cluster.nodes[0].write_latency = Some((takes, takes));
     while begun(cluster).is_none() {
-        let data: Bytes = vec![1; 1 << 20].into();
-        cluster.submit(0, device, BlockOp::Write { offset: 0, data });
+        cluster.submit(0, device, ops::write(0, vec![1; 1 << 20]));
         cluster.run_until(Duration::from_secs(1), |cluster| begun(cluster).is_some());
     }
     cluster.nodes[0].write_latency = None;
@@ -270,9 +265,7 @@ fn commands_of_the_meta_group_outlive_checkpoints_and_restarts() {
         let volume = cluster.create_group(GroupId(2 + u64::from(round)), BLOCKS, 1);
         let device = cluster.open(0, &volume);
         for place in 0..256 {
-            let data = Bytes::from(vec![round + 1; 16 * BLOCK_BYTES as usize]);
-            let offset = place % 128 * 16 * BLOCK_BYTES;
-            cluster.write(0, device, offset, data);
+            cluster.perform(0, device, write_blocks(place % 128 * 16, 16, round + 1));
         }
         for _ in 0..3 {
             cluster.execute(0, Command::Checkpoint);
@@ -296,9 +289,7 @@ fn the_log_comes_round_to_where_commands_were() {
         wanted.push(data.clone());
         cluster.commit(0, commands::propose(data));
         for place in 0..32 {
-            let data = Bytes::from(vec![round; 16 * BLOCK_BYTES as usize]);
-            let offset = place * 16 * BLOCK_BYTES;
-            cluster.write(0, device, offset, data);
+            cluster.perform(0, device, write_blocks(place * 16, 16, round));
         }
         if round % 50 == 49 {
             restart_with_meta(&mut cluster, VOLUME);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::event::{Command, DamageCounts, DeviceId, ScrubRequest, SpaceStatus};
-use cairn_sim::cluster::{Cluster, SECOND};
+use cairn_sim::cluster::{Cluster, SECOND, ops};
 
 use crate::bad_sectors::overwrite;
 use crate::lost_blocks::{is_readable, on_small_disks, place, scrub, sole_replica, write};
@@ -146,8 +146,7 @@ fn writes_fail_rather_than_replace_unreadable_last_copies() {
 fn a_trim_of_unreadable_blocks_frees_a_disk_that_they_have_filled() {
     let (mut cluster, device) = filled_by_pinned_segments();
     for lba in pinning_blocks() {
-        let (offset, length): (u64, u64) = (lba * BLOCK_BYTES, BLOCK_BYTES);
-        cluster.perform(0, device, BlockOp::Trim { offset, length });
+        cluster.perform(0, device, ops::trim(lba * BLOCK_BYTES, BLOCK_BYTES));
     }
     cluster.run(Duration::from_secs(20));
     assert_eq!(overwrite_the_rest(&mut cluster, device), None);

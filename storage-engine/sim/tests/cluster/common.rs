@@ -1,7 +1,9 @@
 //! The fixtures that many tests begin with: a cluster with one volume, and a device or a workload on it.
 
 use bytes::Bytes;
+use cairn_api::block::BlockOp;
 use cairn_api::ids::GroupId;
+use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{DeviceId, GroupSpec};
 use cairn_sim::cluster::{Cluster, Setup, ops};
 use cairn_sim::workload::Workload;
@@ -48,4 +50,18 @@ pub fn leave_room(cluster: &mut Cluster, ballast: GroupId, node: usize, blocks: 
             break;
         }
     }
+}
+
+/// A write that fills so many blocks with one byte.
+pub fn write_blocks(first: u64, blocks: u64, byte: u8) -> BlockOp {
+    ops::write(first * BLOCK_BYTES, vec![byte; (blocks * BLOCK_BYTES) as usize])
+}
+
+/// A write that fills one block with one byte.
+pub fn write_block(block: u64, byte: u8) -> BlockOp {
+    write_blocks(block, 1, byte)
+}
+
+pub const fn read_blocks(first: u64, blocks: u64) -> BlockOp {
+    ops::read(first * BLOCK_BYTES, (blocks * BLOCK_BYTES) as u32)
 }

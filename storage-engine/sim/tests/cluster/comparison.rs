@@ -49,10 +49,7 @@ impl Scene {
     }
 
     fn write(&mut self, offset: u64) {
-        let data = Bytes::from(vec![7; 4096]);
-        self.cluster
-            .call(0, self.device, BlockOp::Write { offset, data })
-            .unwrap();
+        self.cluster.write(0, self.device, offset, vec![7; 4096]);
     }
 
     fn restart(&mut self, node: usize) {
@@ -510,9 +507,8 @@ fn a_clone_is_not_led_where_its_base_is_set_aside() {
         ..scene.cluster.spec_on(GroupId(3), blocks, &[2, 0, 1])
     };
     scene.cluster.create(&spec);
-    let (device, data) = (scene.cluster.open(2, &spec), Bytes::from(vec![1; 4096]));
-    let write = BlockOp::Write { offset: 0, data };
-    scene.cluster.call(2, device, write).unwrap();
+    let device = scene.cluster.open(2, &spec);
+    scene.cluster.write(2, device, 0, vec![1; 4096]);
     for _ in 0..30 {
         let read = scene.cluster.call_within(2, device, DISPUTED, Duration::from_secs(1));
         assert!(read_bytes(read.unwrap()) == vec![7; 4096]);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp};
 use cairn_api::ids::GroupId;
 use cairn_core::event::{Command, DeviceId, GroupSpec, ScrubRequest};
-use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, ops};
 
 const SMALL_BYTES: u64 = 50 << 20;
 const LENGTH: u32 = 256 << 10;
@@ -62,11 +62,8 @@ impl Scene {
         self.cluster.run(Duration::from_secs(2));
         self.device = self.cluster.open(0, &self.spec);
         for write in 0..self.written {
-            let read: BlockOp = ops::read(write * u64::from(LENGTH), LENGTH);
-            assert!(
-                read_bytes(self.cluster.call(0, self.device, read)) == content(write),
-                "write {write}"
-            );
+            let found: Bytes = self.cluster.read(0, self.device, write * u64::from(LENGTH), LENGTH);
+            assert!(found == content(write), "write {write}");
         }
     }
 }

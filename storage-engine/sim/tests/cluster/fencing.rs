@@ -10,14 +10,10 @@ use cairn_core::event::{AttachmentChange, CommandError, CommandReply, DeviceId, 
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, node_id, ops, read_bytes};
 use cairn_sim::workload::Workload;
 
-use crate::common::{VOLUME, with_volume};
+use crate::common::{VOLUME, with_volume, write_block};
 
 fn cluster(seed: u64) -> (Cluster, GroupSpec) {
     with_volume(Setup::new(seed), 256, 3)
-}
-
-fn write(block: u64, byte: u8) -> BlockOp {
-    ops::write(block * 4096, vec![byte; 4096])
 }
 
 fn first_byte(cluster: &mut Cluster, node: usize, device: DeviceId, offset: u64) -> u8 {
@@ -33,16 +29,16 @@ fn detach(cluster: &mut Cluster, node: usize, spec: &GroupSpec, force: bool) {
 fn a_live_holder_keeps_others_out_and_a_closed_one_does_not() {
     let (mut cluster, spec) = cluster(300);
     let first = cluster.open(0, &spec);
-    cluster.perform(0, first, write(0, 1));
+    cluster.perform(0, first, write_block(0, 1));
     let second = cluster.open(1, &spec);
-    let reply = cluster.call(1, second, write(0, 2));
+    let reply = cluster.call(1, second, write_block(0, 2));
     assert!(matches!(reply, Err(BlockError::Busy { .. })), "{reply:?}");
     assert_eq!(first_byte(&mut cluster, 1, second, 0), 1, "reads need no attachment");
-    cluster.perform(0, first, write(0, 3));
+    cluster.perform(0, first, write_block(0, 3));
     cluster.close(0, first);
     cluster.run(Duration::from_millis(200));
     let start = cluster.now;
-    cluster.perform(1, second, write(0, 4));
+    cluster.perform(1, second, write_block(0, 4));
     assert!(
         cluster.now - start < SECOND,
         "a volume that was given back is free at once"
@@ -55,18 +51,18 @@ fn a_holder_that_was_forced_off_is_fenced() {
     for seed in 310..316 {
         let (mut cluster, spec) = cluster(seed);
         let old = cluster.open(0, &spec);
-        cluster.perform(0, old, write(0, 1));
+        cluster.perform(0, old, write_block(0, 1));
         let before = cluster.status(0, VOLUME).epoch;
         detach(&mut cluster, 1, &spec, true);
         let new = cluster.open(1, &spec);
-        cluster.perform(1, new, write(0, 2));
+        cluster.perform(1, new, write_block(0, 2));
         assert!(
             cluster.status(1, VOLUME).epoch.get() >= before.get() + 2,
             "detaching and attaching raise the epoch"
         );
-        let reply = cluster.call(0, old, write(0, 3));
+        let reply = cluster.call(0, old, write_block(0, 3));
         assert!(matches!(reply, Err(BlockError::Fenced { .. })), "{reply:?}");
-        let reply = cluster.call(0, old, write(1, 3));
+        let reply = cluster.call(0, old, write_block(1, 3));
         assert!(matches!(reply, Err(BlockError::Fenced { .. })), "{reply:?}");
         assert_eq!(first_byte(&mut cluster, 0, old, 0), 2);
         cluster.quiesce(&spec);
@@ -77,10 +73,10 @@ fn a_holder_that_was_forced_off_is_fenced() {
 fn forcing_is_needed_while_the_holder_lives() {
     let (mut cluster, spec) = cluster(320);
     let device = cluster.open(0, &spec);
-    cluster.perform(0, device, write(0, 1));
+    cluster.perform(0, device, write_block(0, 1));
     let reply = cluster.command(2, commands::detach(&spec, false));
     assert!(reply.is_err(), "{reply:?}");
-    cluster.perform(0, device, write(0, 2));
+    cluster.perform(0, device, write_block(0, 2));
     cluster.crash(0);
     cluster.run(Duration::from_secs(8));
     detach(&mut cluster, 2, &spec, false);
@@ -97,7 +93,7 @@ fn what_an_old_holder_sent_is_refused_however_late_it_arrives() {
         let new_node = (leader + 2) % 3;
         let old = cluster.open(old_node, &spec);
         cluster.nodes[old_node].config.limits.move_leadership = false;
-        cluster.perform(old_node, old, write(0, 1));
+        cluster.perform(old_node, old, write_block(0, 1));
         cluster.run(Duration::from_secs(4));
         let leader = cluster.leader(VOLUME).unwrap();
         let stuck_node = if leader == old_node { new_node } else { leader };
@@ -108,13 +104,13 @@ fn what_an_old_holder_sent_is_refused_however_late_it_arrives() {
             cluster.block(old_node, stuck_node);
         }
         let late: Vec<_> = (0..4)
-            .map(|block| cluster.submit(old_node, old, write(block, 9)))
+            .map(|block| cluster.submit(old_node, old, write_block(block, 9)))
             .collect();
         cluster.run(Duration::from_millis(20));
         detach_through(&mut cluster, new_node, &spec);
         let new = cluster.open(new_node, &spec);
         for block in 0..4 {
-            cluster.perform(new_node, new, write(block, 2));
+            cluster.perform(new_node, new, write_block(block, 2));
         }
         cluster.resume(old_node);
         cluster.heal();
@@ -148,11 +144,11 @@ fn what_a_client_left_behind_does_not_come_after_what_the_next_one_wrote() {
         }
         // Its gateway has never held the volume, and cannot ask for it.
         let left = cluster.open(apart, &spec);
-        cluster.submit(apart, left, write(0, 9));
+        cluster.submit(apart, left, write_block(0, 9));
         cluster.run(Duration::from_millis(300));
         cluster.close(apart, left);
         let device = cluster.open(next, &spec);
-        cluster.perform(next, device, write(0, 2));
+        cluster.perform(next, device, write_block(0, 2));
         cluster.close(next, device);
         cluster.run(Duration::from_secs(1));
         cluster.heal();
@@ -181,14 +177,14 @@ fn writes_behind_a_detachment_in_the_log_are_refused_when_applied() {
     for seed in 343..349 {
         let (mut cluster, spec) = cluster(seed);
         let old = cluster.open(0, &spec);
-        cluster.perform(0, old, write(0, 1));
+        cluster.perform(0, old, write_block(0, 1));
         for node in &mut cluster.nodes {
             node.write_latency = Some((30 * MILLISECOND, 31 * MILLISECOND));
         }
         let mut tags: Vec<_> = Vec::new();
         let id = cluster.start_command(1, commands::detach(&spec, true));
         while !cluster.nodes[1].command_replies.contains_key(&id) {
-            tags.push(cluster.submit(0, old, write(1 + tags.len() as u64, 9)));
+            tags.push(cluster.submit(0, old, write_block(1 + tags.len() as u64, 9)));
             cluster.run(Duration::from_millis(1));
             assert!(tags.len() < 250, "seed {seed}: no reply to the detachment");
         }
@@ -222,16 +218,16 @@ fn a_write_that_was_sent_again_never_lands_a_second_time() {
         let leader = cluster.leader(VOLUME).unwrap();
         let gateway = (leader + 1) % 3;
         let device = cluster.open(gateway, &spec);
-        cluster.perform(gateway, device, write(0, 1));
+        cluster.perform(gateway, device, write_block(0, 1));
         for round in 0..8_u8 {
-            let tag = cluster.submit(gateway, device, write(7, 100 + round));
+            let tag = cluster.submit(gateway, device, write_block(7, 100 + round));
             cluster.run(Duration::from_micros(20));
             cluster.break_link(gateway, leader);
             late += u64::from(cluster.late_parcels() > 0);
             let limit = Duration::from_secs(10);
             let done = cluster.await_reply(gateway, device, tag, limit);
             assert!(done, "seed {seed}, round {round}: no reply");
-            cluster.perform(gateway, device, write(7, round));
+            cluster.perform(gateway, device, write_block(7, round));
             cluster.run(Duration::from_secs(1));
             assert_eq!(
                 first_byte(&mut cluster, gateway, device, 7 * 4096),
@@ -251,7 +247,7 @@ fn an_unaligned_write_reads_its_edges_under_the_attachment() {
     for seed in 350..356 {
         let (mut cluster, spec) = cluster(seed);
         let holder = cluster.open(0, &spec);
-        cluster.perform(0, holder, write(0, 1));
+        cluster.perform(0, holder, write_block(0, 1));
         let waiting = cluster.open(1, &spec);
         let sector = |offset: u64, byte: u8| ops::write(offset, vec![byte; 512]);
         let tag = cluster.submit(1, waiting, sector(512, 7));
@@ -324,25 +320,25 @@ fn whoever_comes_after_a_forced_detachment_is_not_fenced_with_the_one_before() {
     for (seed, through) in [(500, 0), (501, 1), (502, 2)] {
         let (mut cluster, spec) = cluster(seed);
         let old = cluster.open(0, &spec);
-        cluster.perform(0, old, write(0, 1));
+        cluster.perform(0, old, write_block(0, 1));
         detach(&mut cluster, through, &spec, true);
         cluster.run(Duration::from_millis(5));
         let new = cluster.open(0, &spec);
         assert_eq!(
-            cluster.call(0, new, write(0, 2)),
+            cluster.call(0, new, write_block(0, 2)),
             Ok(BlockReply::Done),
             "through {through}"
         );
-        assert!(is_fenced(&cluster.call(0, old, write(0, 3))));
+        assert!(is_fenced(&cluster.call(0, old, write_block(0, 3))));
         // It reconnects, as any client does whose connection broke, and must not write beside its successor.
         cluster.close(0, old);
         let again = cluster.open(0, &spec);
-        assert!(is_fenced(&cluster.call(0, again, write(0, 4))));
+        assert!(is_fenced(&cluster.call(0, again, write_block(0, 4))));
         assert_eq!(first_byte(&mut cluster, 0, again, 0), 2);
-        cluster.perform(0, new, write(0, 5));
+        cluster.perform(0, new, write_block(0, 5));
         cluster.close(0, new);
         assert_eq!(
-            cluster.call(0, again, write(0, 6)),
+            cluster.call(0, again, write_block(0, 6)),
             Ok(BlockReply::Done),
             "nobody is there now"
         );
@@ -353,11 +349,11 @@ fn whoever_comes_after_a_forced_detachment_is_not_fenced_with_the_one_before() {
 fn the_connections_of_one_client_share_what_was_detached() {
     let (mut cluster, spec) = cluster(510);
     let old = cluster.open(0, &spec);
-    cluster.perform(0, old, write(0, 1));
+    cluster.perform(0, old, write_block(0, 1));
     detach(&mut cluster, 0, &spec, true);
     let several: Vec<DeviceId> = (0..4).map(|_| cluster.open(0, &spec)).collect();
     for (block, device) in (0..).zip(&several) {
-        cluster.perform(0, *device, write(block, 2));
+        cluster.perform(0, *device, write_block(block, 2));
     }
 }
 
@@ -368,12 +364,12 @@ fn a_client_that_names_itself_is_followed_by_its_next_generation_only() {
         let [first, second] = [1, 2].map(|generation| client("node-1", generation));
         assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(first, false)).is_ok());
         let old = connect(&mut cluster, 0, &spec, first).unwrap();
-        cluster.perform(0, old, write(0, 1));
+        cluster.perform(0, old, write_block(0, 1));
         // It reconnects, at another node, while its old connection still stands.
         assert!(hand(&mut cluster, 1, &spec, AttachmentChange::resume(second, first)).is_ok());
         let new = connect(&mut cluster, 1, &spec, second).unwrap();
-        cluster.perform(1, new, write(0, 2));
-        assert!(is_fenced(&cluster.call(0, old, write(0, 3))));
+        cluster.perform(1, new, write_block(0, 2));
+        assert!(is_fenced(&cluster.call(0, old, write_block(0, 3))));
         for node in 0..3 {
             assert!(
                 connect(&mut cluster, node, &spec, first).is_err(),
@@ -381,7 +377,7 @@ fn a_client_that_names_itself_is_followed_by_its_next_generation_only() {
             );
             assert!(hand(&mut cluster, node, &spec, AttachmentChange::take(first, false)).is_err());
         }
-        cluster.perform(1, new, write(1, 2));
+        cluster.perform(1, new, write_block(1, 2));
         assert_eq!(first_byte(&mut cluster, 1, new, 0), 2);
         cluster.quiesce(&spec);
     }
@@ -393,13 +389,13 @@ fn a_named_client_that_was_detached_stays_out_even_when_nobody_has_the_volume() 
     let first = client("node-1", 1);
     assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(first, false)).is_ok());
     let old = connect(&mut cluster, 0, &spec, first).unwrap();
-    cluster.perform(0, old, write(0, 1));
+    cluster.perform(0, old, write_block(0, 1));
     let other = client("node-2", 9);
     let refusal = hand(&mut cluster, 2, &spec, AttachmentChange::take(other, false));
     assert!(refusal.is_err(), "a living client loses its volume: {refusal:?}");
     detach(&mut cluster, 2, &spec, true);
     cluster.run(Duration::from_millis(5));
-    assert!(is_fenced(&cluster.call(0, old, write(0, 2))));
+    assert!(is_fenced(&cluster.call(0, old, write_block(0, 2))));
     cluster.close(0, old);
     cluster.run(Duration::from_secs(20));
     assert!(connect(&mut cluster, 0, &spec, first).is_err());
@@ -408,7 +404,7 @@ fn a_named_client_that_was_detached_stays_out_even_when_nobody_has_the_volume() 
     // Giving back what one does not have changes nothing.
     assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(first)).is_err());
     let device = connect(&mut cluster, 2, &spec, other).unwrap();
-    cluster.perform(2, device, write(0, 3));
+    cluster.perform(2, device, write_block(0, 3));
     assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(other)).is_ok());
     let leader = cluster.leader(VOLUME).unwrap();
     assert!(cluster.status(leader, VOLUME).holder.is_nobody());
@@ -421,7 +417,7 @@ fn a_named_client_may_come_back_to_its_volume_after_its_connection_or_engine_die
         let who = |generation: u64| client("node-1", generation);
         assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(who(1), false)).is_ok());
         let device = connect(&mut cluster, 0, &spec, who(1)).unwrap();
-        cluster.perform(0, device, write(0, 1));
+        cluster.perform(0, device, write_block(0, 1));
         cluster.close(0, device);
         cluster.run(Duration::from_secs(2));
         assert!(
@@ -429,7 +425,9 @@ fn a_named_client_may_come_back_to_its_volume_after_its_connection_or_engine_die
             "seed {seed}"
         );
         let device = connect(&mut cluster, 0, &spec, who(2)).unwrap();
-        let under_way: Vec<_> = (0..8).map(|block| cluster.submit(0, device, write(block, 7))).collect();
+        let under_way: Vec<_> = (0..8)
+            .map(|block| cluster.submit(0, device, write_block(block, 7)))
+            .collect();
         cluster.run(Duration::from_micros(300));
         cluster.crash(0);
         cluster.run(Duration::from_secs(3));
@@ -439,7 +437,7 @@ fn a_named_client_may_come_back_to_its_volume_after_its_connection_or_engine_die
         );
         let device = connect(&mut cluster, 1, &spec, who(3)).unwrap();
         for block in 0..under_way.len() as u64 {
-            cluster.perform(1, device, write(block, 8));
+            cluster.perform(1, device, write_block(block, 8));
         }
         cluster.start(0);
         cluster.run(Duration::from_secs(3));
@@ -457,12 +455,12 @@ fn an_unnamed_client_does_not_write_beside_a_named_one() {
     assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(who, false)).is_ok());
     let named = connect(&mut cluster, 0, &spec, who).unwrap();
     let unnamed = cluster.open(0, &spec);
-    assert!(is_fenced(&cluster.call(0, unnamed, write(0, 1))));
-    cluster.perform(0, named, write(0, 2));
+    assert!(is_fenced(&cluster.call(0, unnamed, write_block(0, 1))));
+    cluster.perform(0, named, write_block(0, 2));
     assert_eq!(first_byte(&mut cluster, 0, unnamed, 0), 2);
     cluster.close(0, named);
     assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(who)).is_ok());
-    cluster.perform(0, unnamed, write(0, 3));
+    cluster.perform(0, unnamed, write_block(0, 3));
 }
 
 #[test]
@@ -473,11 +471,11 @@ fn a_named_client_that_is_not_connected_loses_its_volume_to_no_unnamed_write() {
     cluster.run(Duration::from_secs(20));
     for node in [0, 1] {
         let unnamed = cluster.open(node, &spec);
-        assert!(is_fenced(&cluster.call(node, unnamed, write(0, 1))));
+        assert!(is_fenced(&cluster.call(node, unnamed, write_block(0, 1))));
         cluster.close(node, unnamed);
     }
     let named = connect(&mut cluster, 0, &spec, who).unwrap();
-    cluster.perform(0, named, write(0, 2));
+    cluster.perform(0, named, write_block(0, 2));
     cluster.close(0, named);
 
     // A failover needs no force.
@@ -494,5 +492,5 @@ fn a_named_client_that_is_not_connected_loses_its_volume_to_no_unnamed_write() {
     cluster.run(Duration::from_secs(20));
     assert!(hand(&mut cluster, 2, &spec, AttachmentChange::detach(false)).is_ok());
     let unnamed = cluster.open(2, &spec);
-    cluster.perform(2, unnamed, write(0, 3));
+    cluster.perform(2, unnamed, write_block(0, 3));
 }

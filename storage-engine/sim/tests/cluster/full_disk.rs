@@ -7,9 +7,9 @@ use cairn_api::block::{BlockError, BlockOp, BlockReply, Tag};
 use cairn_api::ids::GroupId;
 use cairn_core::event::{DeviceId, GroupSpec};
 
-use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, ops};
 
-use crate::common::{VOLUME, with_device};
+use crate::common::{VOLUME, with_device, write_block};
 
 /// Bytes of each write.
 const LENGTH: u32 = 256 << 10;
@@ -18,13 +18,15 @@ fn offset_of(write: u64) -> u64 {
     write * u64::from(LENGTH)
 }
 
+fn write_op(write: u64, byte: u8) -> BlockOp {
+    ops::write(offset_of(write), vec![byte; LENGTH as usize])
+}
+
 /// Writes one after another until the disks are full; gives the writes that were acknowledged.
 fn write_until_refused(cluster: &mut Cluster, device: DeviceId) -> Vec<u64> {
     let mut written = Vec::new();
     for write in 0..200 {
-        let data = Bytes::from(vec![(write + 1) as u8; LENGTH as usize]);
-        let offset = offset_of(write);
-        match cluster.call(0, device, BlockOp::Write { offset, data }) {
+        match cluster.call(0, device, write_op(write, (write + 1) as u8)) {
             Ok(BlockReply::Done) => written.push(write),
             refused => {
                 assert_eq!(refused, Err(BlockError::NoSpace), "after {} writes", written.len());
@@ -38,10 +40,7 @@ fn write_until_refused(cluster: &mut Cluster, device: DeviceId) -> Vec<u64> {
 
 fn check(cluster: &mut Cluster, node: usize, device: DeviceId, written: &[u64]) {
     for write in written {
-        let offset = offset_of(*write);
-        let reply = cluster.call(node, device, BlockOp::Read { offset, length: LENGTH });
-        let is_whole = read_bytes(reply).iter().all(|byte| u64::from(*byte) == write + 1);
-        assert!(is_whole, "write {write}");
+        cluster.assert_filled(node, device, offset_of(*write), LENGTH, (write + 1) as u8);
     }
 }
 
@@ -89,8 +88,7 @@ fn a_full_disk_that_has_grown_takes_writes_also_after_power_failures() {
         cluster.run(Duration::from_secs(4));
         let device: DeviceId = cluster.open(1, &spec);
         for write in written.len() as u64..250 {
-            let (offset, data): (u64, Bytes) = (offset_of(write), vec![(write + 1) as u8; LENGTH as usize].into());
-            let reply = cluster.call(1, device, BlockOp::Write { offset, data });
+            let reply = cluster.call(1, device, write_op(write, (write + 1) as u8));
             assert_eq!(reply, Ok(BlockReply::Done), "write {write} of seed {seed}");
             written.push(write);
         }
@@ -106,8 +104,7 @@ fn failovers_on_a_full_disk_go_on_for_long() {
     // Elections, attachments and trims write records without payload: a reserve must last for them.
     let (mut cluster, spec, device) = with_device(Setup::new(510).with_small_disks(50), 64 << 8, 3);
     for i in 0..200_u64 {
-        let data = Bytes::from(vec![1; 256 << 10]);
-        if cluster.call(0, device, ops::write(i * (256 << 10), data)) == Err(BlockError::NoSpace) {
+        if cluster.call(0, device, write_op(i, 1)) == Err(BlockError::NoSpace) {
             break;
         }
     }
@@ -135,14 +132,9 @@ fn blocks_that_exist_are_overwritten_and_trimmed_on_a_full_disk() {
         let mut cluster = Cluster::new(Setup::new(seed).with_small_disks(64));
         let database = cluster.create_group(GroupId(3), DATABASE >> 12, 3);
         let journal = cluster.open(1, &database);
-        let write = |cluster: &mut Cluster, place: u64, byte: u8| {
-            let data = Bytes::from(vec![byte; LENGTH as usize]);
-            let offset = place * u64::from(LENGTH);
-            cluster.call(1, journal, BlockOp::Write { offset, data })
-        };
         let places = DATABASE / u64::from(LENGTH);
         for place in 0..places {
-            assert_eq!(write(&mut cluster, place, 1), Ok(BlockReply::Done));
+            cluster.perform(1, journal, write_op(place, 1));
         }
         let logs = cluster.create_group(VOLUME, 64 << 8, 3);
         let device = cluster.open(0, &logs);
@@ -150,16 +142,10 @@ fn blocks_that_exist_are_overwritten_and_trimmed_on_a_full_disk() {
         // Many times what would still fit.
         for round in 0..400_u64 {
             let byte = u8::try_from(round % 251).unwrap();
-            let place = round % places;
-            assert_eq!(
-                write(&mut cluster, place, byte),
-                Ok(BlockReply::Done),
-                "seed {seed} round {round}"
-            );
+            let reply = cluster.call(1, journal, write_op(round % places, byte));
+            assert_eq!(reply, Ok(BlockReply::Done), "seed {seed} round {round}");
         }
-        let offset = 0;
-        let length = written.len() as u64 / 2 * u64::from(LENGTH);
-        cluster.perform(0, device, BlockOp::Trim { offset, length });
+        cluster.perform(0, device, ops::trim(0, offset_of(written.len() as u64 / 2)));
         assert!(
             !write_until_refused(&mut cluster, device).is_empty(),
             "what was trimmed is room again"
@@ -186,13 +172,7 @@ fn many_writers_that_fill_the_disks_are_all_answered() {
         let mut waiting = Vec::new();
         for write in 0..200 {
             for (node, device, _) in &volumes {
-                let data = Bytes::from(vec![7; LENGTH as usize]);
-                let offset = offset_of(write);
-                waiting.push((
-                    *node,
-                    *device,
-                    cluster.submit(*node, *device, BlockOp::Write { offset, data }),
-                ));
+                waiting.push((*node, *device, cluster.submit(*node, *device, write_op(write, 7))));
             }
         }
         let mut refused = 0;
@@ -209,8 +189,7 @@ fn many_writers_that_fill_the_disks_are_all_answered() {
         }
         assert!(refused > 0, "600 writes of 256 KiB fit 64 MiB");
         let (node, device, _) = &volumes[0];
-        let data = Bytes::from(vec![8; 4096]);
-        let again = cluster.call(*node, *device, BlockOp::Write { offset: 0, data });
+        let again = cluster.call(*node, *device, write_block(0, 8));
         assert_eq!(again, Ok(BlockReply::Done), "a block that exists");
         for (_, _, spec) in &volumes {
             cluster.quiesce(spec);
@@ -255,8 +234,7 @@ fn long_writes_at_once_leave_the_reserve_alone() {
             })
         };
         assert!((0..8).any(is_full_after), "seed {seed}: more than the disk's size fits");
-        let (offset, data) = (0, data.slice(..4096));
-        let again = cluster.call(0, devices[0], BlockOp::Write { offset, data });
+        let again = cluster.call(0, devices[0], write_block(0, 7));
         assert_eq!(again, Ok(BlockReply::Done), "seed {seed}: a block that exists");
         for spec in &specs {
             cluster.quiesce(spec);
@@ -277,7 +255,7 @@ fn a_replica_catches_up_though_both_states_do_not_fit() {
         let writes = blocks / u64::from(LENGTH >> 12);
         let rewrite = |cluster: &mut Cluster, byte: u8| {
             for write in 0..writes {
-                cluster.write(0, device, offset_of(write), vec![byte; LENGTH as usize]);
+                cluster.perform(0, device, write_op(write, byte));
             }
         };
         rewrite(&mut cluster, 1);

@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply};
 use cairn_api::ids::SnapshotId;
 use cairn_api::limits::VolumeLimits;
-use cairn_api::units::BLOCK_BYTES;
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::event::{Command, CommandError, CommandReply, GroupSpec};
-use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, read_bytes};
 
-use crate::common::{VOLUME, with_volume};
+use crate::common::{VOLUME, read_blocks, with_volume, write_block};
 
 const BLOCKS: u64 = 300;
 const LARGER: u64 = 700;
@@ -19,13 +18,12 @@ fn cluster(seed: u64) -> (Cluster, GroupSpec) {
     with_volume(Setup::new(seed), BLOCKS, 3)
 }
 
-fn write(block: u64) -> BlockOp {
-    let data = Bytes::from(vec![u8::try_from(block % 251).unwrap() + 1; BLOCK_BYTES as usize]);
-    ops::write(block * BLOCK_BYTES, data)
+const fn byte_of(block: u64) -> u8 {
+    (block % 251) as u8 + 1
 }
 
-fn read(block: u64) -> BlockOp {
-    ops::read(block * BLOCK_BYTES, BLOCK_BYTES as u32)
+fn write(block: u64) -> BlockOp {
+    write_block(block, byte_of(block))
 }
 
 fn resize(cluster: &mut Cluster, size_blocks: u64) -> Result<CommandReply, CommandError> {
@@ -60,14 +58,9 @@ fn an_open_device_uses_what_is_new_once_the_entry_is_applied() {
     assert_eq!(resize(&mut cluster, LARGER), Ok(CommandReply::Done));
     cluster.run(Duration::from_millis(300));
     assert_eq!(cluster.take_reply(1, device, waiting), Some(Ok(BlockReply::Done)));
-    let new = read_bytes(cluster.call(1, device, read(LARGER - 1)));
-    assert!(
-        new.iter()
-            .all(|byte| *byte == u8::try_from((LARGER - 1) % 251).unwrap() + 1)
-    );
-    let hole = read_bytes(cluster.call(1, device, read(BLOCKS + 1)));
-    assert!(hole.iter().all(|byte| *byte == 0));
-    let beyond = cluster.call(1, device, read(LARGER));
+    cluster.assert_filled(1, device, (LARGER - 1) * BLOCK_BYTES, BLOCK_SIZE, byte_of(LARGER - 1));
+    cluster.assert_filled(1, device, (BLOCKS + 1) * BLOCK_BYTES, BLOCK_SIZE, 0);
+    let beyond = cluster.call(1, device, read_blocks(LARGER, 1));
     assert!(matches!(beyond, Err(BlockError::OutOfRange { size_bytes, .. }) if size_bytes == LARGER * BLOCK_BYTES));
     cluster.quiesce(&spec);
 }
@@ -113,9 +106,12 @@ fn the_size_survives_power_cuts_and_the_log_of_a_follower_that_was_away() {
         let status = cluster.status(node, VOLUME);
         assert_eq!((status.size_blocks, status.spec.size_blocks), (LARGER, BLOCKS));
         let device = cluster.open_sized(node, &spec, LARGER);
-        assert_eq!(
-            read_bytes(cluster.call(node, device, read(LARGER - 1)))[0],
-            u8::try_from((LARGER - 1) % 251).unwrap() + 1
+        cluster.assert_filled(
+            node,
+            device,
+            (LARGER - 1) * BLOCK_BYTES,
+            BLOCK_SIZE,
+            byte_of(LARGER - 1),
         );
         cluster.close(node, device);
     }
@@ -132,12 +128,12 @@ fn a_snapshot_keeps_its_size() {
     tell(&mut cluster, 1, LARGER);
     cluster.perform(1, device, write(LARGER - 1));
     let past = cluster.open_as(1, &spec, BLOCKS, Some(snapshot));
-    assert_eq!(read_bytes(cluster.call(1, past, read(BLOCKS - 1)))[0], 0);
-    let beyond = cluster.call(1, past, read(BLOCKS));
+    assert_eq!(read_bytes(cluster.call(1, past, read_blocks(BLOCKS - 1, 1)))[0], 0);
+    let beyond = cluster.call(1, past, read_blocks(BLOCKS, 1));
     assert!(matches!(beyond, Err(BlockError::OutOfRange { .. })), "{beyond:?}");
     // Nobody waits for a snapshot to grow, not even who was told a size that it does not have.
     let mistaken = cluster.open_as(1, &spec, LARGER, Some(snapshot));
-    let beyond = cluster.call(1, mistaken, read(BLOCKS));
+    let beyond = cluster.call(1, mistaken, read_blocks(BLOCKS, 1));
     assert!(matches!(beyond, Err(BlockError::OutOfRange { size_bytes, .. }) if size_bytes == BLOCKS * BLOCK_BYTES));
     cluster.quiesce(&spec);
 }

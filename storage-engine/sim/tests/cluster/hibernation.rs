@@ -6,11 +6,9 @@ use cairn_api::ids::GroupId;
 use cairn_core::event::{Command, DeviceId, GroupSpec};
 use cairn_sim::cluster::{Cluster, MILLISECOND, Setup, commands, ops};
 
-const VOLUME: GroupId = GroupId(2000);
+use crate::common::write_block;
 
-fn write(cluster: &mut Cluster, node: usize, device: DeviceId) {
-    cluster.write(node, device, 0, vec![7; 4096]);
-}
+const VOLUME: GroupId = GroupId(2000);
 
 fn hibernating(cluster: &Cluster) -> usize {
     cluster
@@ -28,7 +26,7 @@ fn attached(seed: u64, node: usize, idle_ticks: u32) -> (Cluster, DeviceId) {
     let mut cluster: Cluster = Cluster::new(setup);
     let spec = cluster.create_group(VOLUME, 16, 3);
     let device: DeviceId = cluster.open(node, &spec);
-    write(&mut cluster, node, device);
+    cluster.perform(node, device, write_block(0, 7));
     cluster.run(Duration::from_millis(6000 + seed * 7 % 150));
     (cluster, device)
 }
@@ -36,7 +34,7 @@ fn attached(seed: u64, node: usize, idle_ticks: u32) -> (Cluster, DeviceId) {
 fn failover_ms(cluster: &mut Cluster, device: DeviceId) -> u64 {
     let began: u64 = cluster.now;
     cluster.crash(cluster.leader(VOLUME).unwrap());
-    write(cluster, 3, device);
+    cluster.perform(3, device, write_block(0, 7));
     (cluster.now - began) / MILLISECOND
 }
 

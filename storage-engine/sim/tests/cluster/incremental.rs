@@ -425,17 +425,7 @@ fn scrubbing_and_a_status_request_walk_a_map_in_steps() {
         .unwrap();
     cluster.run(Duration::from_secs(2));
     let read_before: u64 = cluster.space_of(0).map_pages_read;
-    cluster
-        .call(
-            0,
-            device,
-            BlockOp::Status {
-                offset,
-                length,
-                extents_max: 1,
-            },
-        )
-        .unwrap();
+    cluster.call(0, device, ops::status(offset, length, 1)).unwrap();
     assert!(cluster.space_of(0).map_pages_read <= read_before + 128);
     cluster.demand(0, commands::scrub(Some(1 << 30)));
     let is_bloated = |cluster: &Cluster| cluster.nodes[0].block_map(spec.group).leaves_bytes() as u64 > 2 * LITTLE;

@@ -94,8 +94,7 @@ fn a_volume_of_one_replica_works_and_survives_a_crash() {
     for _ in 0..50 {
         random_request(&mut cluster, 1, device, &mut model, &mut rng);
     }
-    let reply = cluster.call(1, device, ops::read(0, model.len() as u32));
-    assert!(read_bytes(reply) == model);
+    assert!(cluster.read(1, device, 0, model.len() as u32) == model);
 }
 
 #[test]
@@ -126,8 +125,7 @@ fn many_long_writes_at_once_are_served() {
     });
     assert!(done, "16 writes of 1 MiB are not done within 20 s");
     for i in 0..16_u64 {
-        let bytes = cluster.read(0, device, i << 20, 1 << 20);
-        assert!(bytes.iter().all(|byte| *byte == i as u8 + 1));
+        cluster.assert_filled(0, device, i << 20, 1 << 20, i as u8 + 1);
     }
     cluster.quiesce(&spec);
 }
@@ -165,15 +163,11 @@ fn allocation_is_told_in_bytes() {
     cluster.write(0, device, 8192, vec![1; 4096]);
     let zero = ops::write_zeroes(12_288, 8192, true);
     cluster.perform(0, device, zero);
-    let ask = BlockOp::Status {
-        offset: 100,
-        length: 40_000,
-        extents_max: 16,
+    let mut extents_up_to = |most| match cluster.call(0, device, ops::status(100, 40_000, most)) {
+        Ok(BlockReply::Status(extents)) => extents,
+        other => panic!("no status: {other:?}"),
     };
-    let Ok(BlockReply::Status(extents)) = cluster.call(0, device, ask) else {
-        panic!("no status")
-    };
-    let got: Vec<(u64, Allocation)> = extents
+    let got: Vec<(u64, Allocation)> = extents_up_to(16)
         .iter()
         .map(|extent| (extent.length, extent.allocation))
         .collect();
@@ -185,15 +179,7 @@ fn allocation_is_told_in_bytes() {
         (hole, Allocation::Hole),
     ];
     assert_eq!(got, expected);
-    let ask = BlockOp::Status {
-        offset: 100,
-        length: 40_000,
-        extents_max: 1,
-    };
-    let Ok(BlockReply::Status(extents)) = cluster.call(0, device, ask) else {
-        panic!("no status")
-    };
-    assert_eq!(extents.len(), 1);
+    assert_eq!(extents_up_to(1).len(), 1);
 }
 
 #[test]
@@ -234,6 +220,5 @@ fn groups_come_and_go_and_repeating_it_is_harmless() {
         "a dropped replica is made anew under its number: {again:?}"
     );
     let device = cluster.open(1, &other);
-    let bytes = cluster.read(1, device, 0, 4096);
-    assert!(bytes.iter().all(|byte| *byte == 9));
+    cluster.assert_filled(1, device, 0, 4096, 9);
 }

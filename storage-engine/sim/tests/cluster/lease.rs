@@ -7,11 +7,10 @@ use cairn_core::event::{Command, DeviceId};
 
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops, read_bytes};
 
-use crate::common::{VOLUME, with_load, with_volume};
+use crate::common::{VOLUME, with_load, with_volume, write_block};
 
 fn write_byte(cluster: &mut Cluster, node: usize, device: DeviceId, byte: u8, limit: Duration) -> bool {
-    let op = ops::write(0, vec![byte; 4096]);
-    match cluster.call_within(node, device, op, limit) {
+    match cluster.call_within(node, device, write_block(0, byte), limit) {
         Some(reply) => {
             assert_eq!(reply, Ok(BlockReply::Done));
             true
@@ -44,8 +43,7 @@ fn led(seed: u64, drift_ppm_max: u64) -> (Cluster, Vec<DeviceId>, [usize; 3]) {
 ///
 /// Gives how many reads it answered at all.
 fn never_stale(cluster: &mut Cluster, devices: &[DeviceId], old: usize, writer: usize) -> u64 {
-    let write = ops::write(0, vec![2; 4096]);
-    let tag = cluster.submit(writer, devices[writer], write);
+    let tag = cluster.submit(writer, devices[writer], write_block(0, 2));
     let mut asked = Vec::new();
     let end = cluster.now + 12 * SECOND;
     let mut acknowledged_at = None;

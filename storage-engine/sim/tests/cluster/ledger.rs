@@ -241,8 +241,7 @@ fn a_follower_overdraws_only_when_the_quorum_needs_it() {
     let space: SpaceStatus = cluster.space_of(2);
     assert!(space.used_blocks() <= capacity && space.starved == 1, "{space:?}");
     cluster.crash(1);
-    let (offset, length): (u64, u64) = (0, capacity * 4096);
-    shared.serve(cluster, 1, std::iter::once(BlockOp::Trim { offset, length }));
+    shared.serve(cluster, 1, std::iter::once(ops::trim(0, capacity * 4096)));
 }
 
 #[test]
@@ -257,8 +256,7 @@ fn a_follower_catches_up_once_the_volume_was_trimmed_to_fit() {
     cluster.start(2);
     cluster.run(Duration::from_secs(20));
     assert!(cluster.status(2, SHARED).applied < cluster.status(0, SHARED).applied);
-    let (offset, length): (u64, u64) = (4096, capacity / 2 * 4096);
-    shared.serve(cluster, 1, std::iter::once(BlockOp::Trim { offset, length }));
+    shared.serve(cluster, 1, std::iter::once(ops::trim(4096, capacity / 2 * 4096)));
     cluster.run(Duration::from_secs(20));
     assert_eq!(cluster.status(2, SHARED).applied, cluster.status(0, SHARED).applied);
 }

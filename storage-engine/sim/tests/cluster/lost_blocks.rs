@@ -15,14 +15,13 @@ use cairn_core::event::{
 };
 use cairn_core::time::Timestamp;
 use cairn_format::peer::{PeerMessage, WindowGrant};
-use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, disk_id};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, disk_id, ops};
 
-use crate::common::{VOLUME, with_device};
+use crate::common::{VOLUME, read_blocks, with_device, write_blocks};
 use crate::members::newcomer;
 
 pub fn write(cluster: &mut Cluster, device: DeviceId, blocks: Range<u64>) {
-    let data = vec![5; ((blocks.end - blocks.start) * BLOCK_BYTES) as usize];
-    cluster.write(0, device, blocks.start * BLOCK_BYTES, data);
+    cluster.perform(0, device, write_blocks(blocks.start, blocks.end - blocks.start, 5));
     cluster.run(Duration::from_secs(1));
 }
 
@@ -69,8 +68,7 @@ pub fn place(cluster: &Cluster, lba: u64) -> u64 {
 }
 
 pub fn is_readable(cluster: &mut Cluster, device: DeviceId, lba: u64) -> bool {
-    let (offset, length): (u64, u32) = (lba * BLOCK_BYTES, BLOCK_SIZE);
-    cluster.call(0, device, BlockOp::Read { offset, length }).is_ok()
+    cluster.call(0, device, read_blocks(lba, 1)).is_ok()
 }
 
 #[test]
@@ -259,8 +257,7 @@ fn a_bad_sector_in_the_last_free_segments_does_not_fail_the_disk_and_is_cleared_
     assert_eq!(cluster.nodes[0].is_startable, Some(true));
     let bytes_per_s: Option<u64> = Some(1 << 30);
     run_pass(&mut cluster, 0, ScrubRequest::BeginSurface { bytes_per_s });
-    let (offset, length): (u64, u64) = (0, BLOCKS * BLOCK_BYTES);
-    cluster.perform(0, device, BlockOp::Trim { offset, length });
+    cluster.perform(0, device, ops::trim(0, BLOCKS * BLOCK_BYTES));
     cluster.run(Duration::from_secs(20));
     let is_bad = |segment: &u32| {
         let last: u64 = geometry.segment_end(*segment) - BLOCK_BYTES;

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::event::{Command, CommandReply, DeviceId, IoId};
 use cairn_history::rng::Rng;
@@ -41,9 +40,7 @@ fn scatter(cluster: &mut Cluster) -> DeviceId {
     let spec = cluster.create_group(VOLUME, BLOCKS, 3);
     let device = cluster.open(0, &spec);
     for write in 0..WRITES {
-        let (offset, data) = (place(write) * BLOCK_BYTES, data(write));
-        let reply = cluster.call(0, device, BlockOp::Write { offset, data });
-        assert_eq!(reply, Ok(BlockReply::Done), "write {write}");
+        cluster.write(0, device, place(write) * BLOCK_BYTES, data(write));
     }
     checkpoint(cluster);
     device

@@ -128,6 +128,6 @@ fn a_revert_that_fills_the_disk_says_so_and_can_be_cancelled() {
     assert!(status.holder.is_nobody(), "{status:?}");
     let device: DeviceId = cluster.open(0, &spec);
     for mib in 0..4 * tenth {
-        assert!(cluster.read(0, device, mib << 20, 1 << 20) == vec![2; 1 << 20]);
+        cluster.assert_filled(0, device, mib << 20, 1 << 20, 2);
     }
 }

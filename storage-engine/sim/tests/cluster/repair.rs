@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_api::block::{BlockError, BlockOp};
+use cairn_api::block::BlockError;
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 use cairn_core::event::{DamageCounts, DeviceId, GroupSpec};
@@ -10,24 +10,16 @@ use cairn_core::map::MapRun;
 
 use cairn_history::content::{self, SECTOR};
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, ops, read_bytes};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, read_bytes};
 
-use crate::common::{VOLUME, with_device, with_load};
+use crate::common::{VOLUME, read_blocks, with_device, with_load, write_blocks};
 
 const BLOCKS: u64 = 600;
-
-fn write(first: u64, blocks: u64, byte: u8) -> BlockOp {
-    ops::write(first * BLOCK_BYTES, vec![byte; (blocks * BLOCK_BYTES) as usize])
-}
-
-fn read(first: u64, blocks: u64) -> BlockOp {
-    ops::read(first * BLOCK_BYTES, blocks as u32 * BLOCK_SIZE)
-}
 
 /// A volume on three nodes whose blocks 0 to 63 hold fives, with a device on node 0, which leads.
 fn volume(seed: u64) -> (Cluster, GroupSpec, DeviceId) {
     let (mut cluster, spec, device) = with_device(Setup::new(seed), BLOCKS, 3);
-    cluster.perform(0, device, write(0, 64, 5));
+    cluster.perform(0, device, write_blocks(0, 64, 5));
     let is_led_here = cluster.run_until(Duration::from_secs(10), |cluster| cluster.leader(VOLUME) == Some(0));
     assert!(is_led_here, "leadership does not move to the consumer");
     // Long enough for every follower to have applied it, and for the log to have vouched for it.
@@ -67,8 +59,7 @@ fn counts(found: u64, repaired: u64, unrepairable: u64) -> DamageCounts {
 }
 
 fn reads_as(cluster: &mut Cluster, device: DeviceId, first: u64, blocks: u64, byte: u8) {
-    let bytes = read_bytes(cluster.call(0, device, read(first, blocks)));
-    assert!(bytes.iter().all(|found| *found == byte), "wrong data");
+    cluster.assert_filled(0, device, first * BLOCK_BYTES, blocks as u32 * BLOCK_SIZE, byte);
 }
 
 #[test]
@@ -119,26 +110,27 @@ fn a_block_that_all_have_lost_is_an_error_and_never_data() {
     for node in 0..3 {
         rot(&mut cluster, node, 7);
     }
-    let reply = cluster.call(0, device, read(0, 16));
+    let reply = cluster.call(0, device, read_blocks(0, 16));
     let Err(BlockError::Io(words)) = reply else {
         panic!("{reply:?}")
     };
     assert!(words.contains("block 7 "), "{words}");
     reads_as(&mut cluster, device, 0, 7, 5);
     reads_as(&mut cluster, device, 8, 56, 5);
-    assert!(cluster.call(0, device, read(7, 1)).is_err());
+    assert!(cluster.call(0, device, read_blocks(7, 1)).is_err());
     assert_eq!(damage(&mut cluster, 0), counts(1, 0, 1), "counted once");
     // What is overwritten is intact again.
-    cluster.perform(0, device, write(7, 1, 6));
+    cluster.perform(0, device, write_blocks(7, 1, 6));
     reads_as(&mut cluster, device, 7, 1, 6);
 }
 
 #[test]
 fn a_group_of_one_has_nobody_to_ask() {
     let (mut cluster, _, device) = with_device(Setup::new(604), BLOCKS, 1);
-    cluster.perform(0, device, write(0, 16, 5));
+    cluster.perform(0, device, write_blocks(0, 16, 5));
     rot(&mut cluster, 0, 7);
-    assert!(matches!(cluster.call(0, device, read(0, 16)), Err(BlockError::Io(_))));
+    let reply = cluster.call(0, device, read_blocks(0, 16));
+    assert!(matches!(reply, Err(BlockError::Io(_))), "{reply:?}");
     reads_as(&mut cluster, device, 8, 8, 5);
 }
 
@@ -151,7 +143,7 @@ fn a_reader_waits_while_the_only_good_copy_is_stopped() {
         cluster.crash(2);
         cluster.pause(1, stopped);
         let resumed = cluster.now + stopped;
-        let tag = cluster.submit(0, device, read(0, 64));
+        let tag = cluster.submit(0, device, read_blocks(0, 64));
         let replied = cluster.await_reply(0, device, tag, Duration::from_secs(30));
         assert!(replied && cluster.now >= resumed);
         let bytes = read_bytes(cluster.take_reply(0, device, tag).unwrap());
@@ -170,7 +162,7 @@ fn after_a_while_an_absent_member_is_waited_for_no_longer() {
     rot(&mut cluster, 1, 7);
     cluster.crash(2);
     let begun = cluster.now;
-    let reply = cluster.call(0, device, read(7, 1));
+    let reply = cluster.call(0, device, read_blocks(7, 1));
     assert!(matches!(reply, Err(BlockError::Io(_))), "{reply:?}");
     let waited = cluster.now - begun;
     assert!((20 * SECOND..25 * SECOND).contains(&waited), "{waited} ns");
@@ -186,10 +178,10 @@ fn a_write_back_waits_for_the_log_to_vouch_for_its_frame() {
     // Rot in the very last durable frame, noticed at once: the repair must not touch what recovery would look at.
     for seed in 610..620 {
         let (mut cluster, _, device) = volume(seed);
-        cluster.perform(0, device, write(100, 8, 9));
+        cluster.perform(0, device, write_blocks(100, 8, 9));
         // With the next write the peers hear that the first one is committed; its frame, which vouches here, takes long.
         cluster.nodes[0].write_latency = Some((40 * MILLISECOND, 40 * MILLISECOND));
-        cluster.submit(0, device, write(200, 1, 1));
+        cluster.submit(0, device, write_blocks(200, 1, 1));
         cluster.run(Duration::from_millis(2));
         cluster.nodes[0].write_latency = None;
         rot(&mut cluster, 0, 103);

@@ -15,7 +15,7 @@ use cairn_core::event::{Base, CHUNK_BLOCKS, Command, CommandReply, DeviceId, Gro
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
 
-use crate::common::VOLUME;
+use crate::common::{VOLUME, read_blocks};
 
 const CHUNKS: u64 = 96;
 const BLOCKS: u64 = CHUNKS * CHUNK_BLOCKS;
@@ -44,13 +44,6 @@ fn supply(chunk: u64, with_zeros: bool) -> RestoreStep {
         data: content((first..first + 8).map(backed_up).filter(|value| *value > 0)),
     };
     RestoreStep::Supply(firsts.map(piece).collect())
-}
-
-const fn read(blocks: &Range<u64>) -> BlockOp {
-    ops::read(
-        blocks.start * BLOCK_BYTES,
-        ((blocks.end - blocks.start) * BLOCK_BYTES) as u32,
-    )
 }
 
 struct World {
@@ -112,7 +105,8 @@ impl World {
     }
 
     fn check(&mut self, blocks: Range<u64>) {
-        let tag: Tag = self.cluster.submit(CLIENT, self.device, read(&blocks));
+        let read: BlockOp = read_blocks(blocks.start, blocks.end - blocks.start);
+        let tag: Tag = self.cluster.submit(CLIENT, self.device, read);
         let expected: Bytes = content(blocks.clone().map(|block| self.expected[block as usize]));
         assert!(
             read_bytes(Ok(self.reply(tag))) == expected,
@@ -189,18 +183,14 @@ fn what_is_fetched_never_replaces_what_was_written_or_trimmed() {
 #[test]
 fn what_is_missing_is_never_taken_for_zeros() {
     let mut world = World::new(1);
-    let status = BlockOp::Status {
-        offset: 0,
-        length: BLOCKS * BLOCK_BYTES,
-        extents_max: 9,
-    };
+    let status = ops::status(0, BLOCKS * BLOCK_BYTES, 9);
     let told = world.cluster.call(CLIENT, world.device, status);
     assert!(
         matches!(&told, Ok(BlockReply::Status(extents)) if extents.len() == 1 && extents[0].allocation == Allocation::Data),
         "{told:?}"
     );
 
-    let tag: Tag = world.cluster.submit(CLIENT, world.device, read(&(70..71)));
+    let tag: Tag = world.cluster.submit(CLIENT, world.device, read_blocks(70, 1));
     world.cluster.run(Duration::from_secs(100));
     assert_eq!(world.cluster.take_reply(CLIENT, world.device, tag), None);
     assert_eq!(world.ask(&RestoreStep::Wanted), CommandReply::Wanted(vec![1]));
@@ -218,7 +208,7 @@ fn what_is_missing_is_never_taken_for_zeros() {
     world.reply(tag);
     world.check(240..241);
 
-    world.cluster.submit(CLIENT, world.device, read(&(700..701)));
+    world.cluster.submit(CLIENT, world.device, read_blocks(700, 1));
     world.cluster.close(CLIENT, world.device);
     for wanted in [vec![10], vec![]] {
         world.cluster.run(Duration::from_secs(2));
@@ -249,7 +239,7 @@ fn what_the_backup_lacks_fails_on_every_replica_unless_a_client_has_written_it()
     world.cluster.command(leader, stranger).unwrap_err();
     [0..8, 9..10, 11..64].into_iter().for_each(|blocks| world.check(blocks));
     for block in [8, 10] {
-        let reply = world.cluster.call(CLIENT, world.device, read(&(block..block + 1)));
+        let reply = world.cluster.call(CLIENT, world.device, read_blocks(block, 1));
         assert!(matches!(reply, Err(BlockError::Io(_))), "{reply:?}");
     }
     for node in world.cluster.quiesce(&world.spec) {

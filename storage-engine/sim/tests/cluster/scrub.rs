@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::config::ScrubSettings;
 use cairn_core::event::{Command, CommandReply, DamageCounts, ScrubReport, ScrubRequest, ScrubStatus};
 use cairn_sim::cluster::{Cluster, Setup, commands};
+
+use crate::common::write_blocks;
 
 const SIZES: [u64; 3] = [600, 3000, 40];
 /// In all volumes together.
@@ -31,9 +32,7 @@ fn cluster_with(scrub: ScrubSettings) -> Cluster {
             _ => &[(0, 40)],
         };
         for (first, count) in places {
-            let data = Bytes::from(vec![number as u8 + 1; (count * BLOCK_BYTES) as usize]);
-            let offset = first * BLOCK_BYTES;
-            cluster.write(0, device, offset, data);
+            cluster.perform(0, device, write_blocks(*first, *count, number as u8 + 1));
         }
         cluster.close(0, device);
     }

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use cairn_api::block::BlockOp;
 use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_core::event::{Command, GroupSpec, Member, MemberChange};
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, ops};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands};
 
-use crate::common::{VOLUME, with_device};
+use crate::common::{VOLUME, with_device, write_block};
 use crate::members::newcomer;
 
 const LEARNER: usize = 1;
@@ -50,22 +49,18 @@ fn lose_power(cluster: &mut Cluster) {
     cluster.recover(0);
 }
 
-fn write_of(byte: u8) -> BlockOp {
-    ops::write(0, vec![byte; 4096])
-}
-
 #[test]
 fn a_move_keeps_what_is_written_after_a_power_loss_in_the_election() {
     for seed in 1..5 {
         let (mut cluster, spec, learner) = with_learner(seed, VOLUME, 64);
         let device = cluster.open(CLIENT, &spec);
-        cluster.perform(CLIENT, device, write_of(1));
+        cluster.perform(CLIENT, device, write_block(0, 1));
         restart_and_stall(&mut cluster);
-        cluster.submit(CLIENT, device, write_of(2));
+        cluster.submit(CLIENT, device, write_block(0, 2));
         cluster.run(Duration::from_secs(3));
         cluster.isolate(LEARNER);
         lose_power(&mut cluster);
-        cluster.perform(CLIENT, device, write_of(3));
+        cluster.perform(CLIENT, device, write_block(0, 3));
         cluster.heal();
         change(&mut cluster, VOLUME, MemberChange::Promote(learner.replica));
         change(&mut cluster, VOLUME, MemberChange::Remove(ReplicaId(1)));
@@ -101,9 +96,9 @@ fn a_disk_that_is_slower_than_the_election_timeout_gets_its_leader() {
 #[test]
 fn a_salvage_applies_no_uncommitted_entry_before_it_is_durable() {
     let (mut cluster, spec, device) = with_device(Setup::new(9), 64, 3);
-    cluster.perform(0, device, write_of(1));
+    cluster.perform(0, device, write_block(0, 1));
     (1..3).for_each(|node| cluster.crash(node));
-    cluster.submit(0, device, write_of(2));
+    cluster.submit(0, device, write_block(0, 2));
     cluster.run(Duration::from_secs(3));
     let before = cluster.status(0, VOLUME);
     assert!(before.last > before.applied, "nothing is uncommitted");

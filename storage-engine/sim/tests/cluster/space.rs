@@ -2,29 +2,22 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply};
 use cairn_core::event::DeviceId;
 
-use cairn_sim::cluster::{Cluster, Setup};
+use cairn_sim::cluster::{Cluster, Setup, ops};
 
 use crate::common::with_device;
 
 const LENGTH: u64 = 64 << 10;
 
-fn write(cluster: &mut Cluster, device: DeviceId, slot: u64, value: u64) {
-    let byte = u8::try_from(value % 251).unwrap();
-    let data = Bytes::from(vec![byte; LENGTH as usize]);
-    let offset = slot * LENGTH;
-    let reply = cluster.call(0, device, BlockOp::Write { offset, data });
-    assert_eq!(reply, Ok(BlockReply::Done), "slot {slot} value {value}");
+fn write_op(slot: u64, byte: u8) -> BlockOp {
+    ops::write(slot * LENGTH, vec![byte; LENGTH as usize])
 }
 
 fn check(cluster: &mut Cluster, node: usize, device: DeviceId, values: &[u64]) {
     for (slot, value) in values.iter().enumerate() {
-        let bytes = cluster.read(node, device, slot as u64 * LENGTH, u32::try_from(LENGTH).unwrap());
-        let byte = u8::try_from(value % 251).unwrap();
-        assert!(bytes.iter().all(|found| *found == byte), "slot {slot} value {value}");
+        cluster.assert_filled(node, device, slot as u64 * LENGTH, LENGTH as u32, (value % 251) as u8);
     }
 }
 
@@ -41,7 +34,7 @@ fn a_volume_is_overwritten_many_times_its_disk() {
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1_442_695_040_888_963_407);
             let slot = (draw >> 33) % slots;
-            write(&mut cluster, device, slot, value);
+            cluster.perform(0, device, write_op(slot, (value % 251) as u8));
             values[slot as usize] = value;
         }
         check(&mut cluster, 0, device, &values);
@@ -63,19 +56,15 @@ fn a_pool_is_filled_and_trimmed_ten_times() {
     for round in 0..10 {
         let mut slot = 0;
         loop {
-            let data = Bytes::from(vec![round + 1; LENGTH as usize]);
-            let offset = slot * LENGTH;
-            match cluster.call(0, device, BlockOp::Write { offset, data }) {
+            match cluster.call(0, device, write_op(slot, round + 1)) {
                 Ok(BlockReply::Done) => slot += 1,
                 Err(BlockError::NoSpace) => break,
                 other => panic!("round {round} slot {slot}: {other:?}"),
             }
         }
         filled.push(slot);
-        let bytes = cluster.read(0, device, (slot - 1) * LENGTH, u32::try_from(LENGTH).unwrap());
-        assert!(bytes.iter().all(|byte| *byte == round + 1), "round {round}");
-        let length = slot * LENGTH;
-        cluster.perform(0, device, BlockOp::Trim { offset: 0, length });
+        cluster.assert_filled(0, device, (slot - 1) * LENGTH, LENGTH as u32, round + 1);
+        cluster.perform(0, device, ops::trim(0, slot * LENGTH));
     }
     let (least, most) = (filled.iter().min().unwrap(), filled.iter().max().unwrap());
     assert!(*least > 900, "at least 56 of 96 MiB: {filled:?}");

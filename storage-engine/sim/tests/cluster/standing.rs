@@ -9,22 +9,14 @@ use cairn_core::event::{
     Account, Admission, AttachmentChange, Command, CommandError, CommandReply, DeviceId, GroupSpec, HistoryStep,
     Inquiry, Since, Standing,
 };
-use cairn_sim::cluster::{Cluster, Setup, commands, node_id, ops, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, commands, node_id, ops};
 
-use crate::common::{VOLUME, with_volume};
+use crate::common::{VOLUME, with_volume, write_block};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const READ: BlockOp = ops::read(0, 4096);
-const STATUS: BlockOp = BlockOp::Status {
-    offset: 0,
-    length: 4096,
-    extents_max: 1,
-};
+const STATUS: BlockOp = ops::status(0, 4096, 1);
 const TRIM: BlockOp = ops::trim(0, 4096);
-
-fn write(byte: u8) -> BlockOp {
-    ops::write(0, vec![byte; 4096])
-}
 
 const fn deleted_at(revision: u64) -> Standing {
     Standing {
@@ -53,7 +45,7 @@ impl World {
     fn fill(&mut self, byte: u8, times: usize) {
         let device = self.cluster.open(0, &self.spec);
         for _ in 0..times {
-            self.cluster.perform(0, device, write(byte));
+            self.cluster.perform(0, device, write_block(0, byte));
             self.cluster.run(Duration::from_millis(10));
         }
         self.cluster.close(0, device);
@@ -104,7 +96,7 @@ impl World {
     }
 
     fn holds(&mut self, node: usize, device: DeviceId, byte: u8) {
-        assert_eq!(read_bytes(self.cluster.call(node, device, READ)), [byte; 4096][..]);
+        self.cluster.assert_filled(node, device, 0, 4096, byte);
     }
 
     fn refuses(&mut self, node: usize, device: DeviceId, op: BlockOp) {
@@ -119,7 +111,7 @@ impl World {
     fn ends_connections(&mut self, byte: u8, replace: impl FnOnce(&mut Self)) {
         let unaligned = ops::write(7, vec![9]);
         // A refusal ends all connections that are as old, so each is younger than those before it.
-        let ops = [write(9), READ, STATUS, unaligned, TRIM];
+        let ops = [write_block(0, 9), READ, STATUS, unaligned, TRIM];
         let older = Vec::from_iter(
             ops.into_iter()
                 .zip(5..)
@@ -142,7 +134,7 @@ impl World {
             self.holds(node, device, byte);
         }
         let device = self.open(1, 10);
-        self.cluster.perform(1, device, write(8));
+        self.cluster.perform(1, device, write_block(0, 8));
     }
 }
 
@@ -187,7 +179,7 @@ fn a_fence_ends_connections_only_if_a_round_follows() {
             },
         );
         let device = world.cluster.open_named(0, &world.spec, worker);
-        world.cluster.perform(0, device, write(2));
+        world.cluster.perform(0, device, write_block(0, 2));
         world.cluster.close(0, device);
         hand(world, AttachmentChange::give_back(worker));
     });
@@ -215,13 +207,13 @@ fn a_new_leader_acknowledges_no_write_before_it_knows_of_the_deletion() {
         let leader = world.cluster.await_leader(VOLUME, TIMEOUT);
         let node = (leader + 1) % 3;
         let device = world.open(node, 5);
-        world.cluster.perform(node, device, write(2));
+        world.cluster.perform(node, device, write_block(0, 2));
         let leader = world.cluster.await_leader(VOLUME, TIMEOUT);
         world.record(leader, deleted_at(10));
         if leader != node {
             world.cluster.crash(leader);
         }
-        world.refuses(node, device, write(3));
+        world.refuses(node, device, write_block(0, 3));
     }
 }
 
@@ -274,7 +266,8 @@ fn a_replica_that_returns_alone_gives_no_account_and_its_clients_wait() {
         Err(CommandError::Busy(_))
     ));
     let [stale, current] = [5, 11].map(|revision| world.open(2, revision));
-    let tags: [Tag; 2] = [(stale, 9), (current, 2)].map(|(device, byte)| world.cluster.submit(2, device, write(byte)));
+    let tags: [Tag; 2] =
+        [(stale, 9), (current, 2)].map(|(device, byte)| world.cluster.submit(2, device, write_block(0, byte)));
     world.cluster.run(TIMEOUT);
     world.cluster.start(0);
     world.cluster.run(TIMEOUT);

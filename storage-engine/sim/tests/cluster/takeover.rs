@@ -11,7 +11,7 @@ use cairn_catalogue::samples::{add_volume, run, sample};
 use cairn_catalogue::{Catalogue, Sharer, Sharing, SharingChange};
 use cairn_core::event::{AttachmentChange, Command, DeviceId, GroupSpec};
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, read_bytes};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, ops, read_bytes};
 
 use crate::common::VOLUME;
 
@@ -175,11 +175,7 @@ impl World {
                 client.write = Some(self.cluster.submit(node, device, BlockOp::Write { offset: 0, data }));
             }
             if client.read.is_none() {
-                client.read = Some((
-                    self.cluster
-                        .submit(node, device, BlockOp::Read { offset: 0, length: 512 }),
-                    self.highest,
-                ));
+                client.read = Some((self.cluster.submit(node, device, ops::read(0, 512)), self.highest));
             }
         }
         Ok(())

@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
-use cairn_api::block::{BlockOp, BlockReply, Tag};
+use cairn_api::block::{BlockReply, Tag};
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{
     BARRIER_TIME_MAX, BarrierRequest, BarrierStep, Command, CommandError, CommandId, CommandReply, DeviceId, GroupSpec,
 };
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops, read_bytes};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops};
 
-use crate::common::with_volume;
+use crate::common::{with_volume, write_block};
 
 const BLOCKS: u64 = 64;
 const VOLUMES: usize = 3;
@@ -397,8 +397,7 @@ impl One {
     }
 
     fn write(&mut self) -> Tag {
-        let op = ops::write(0, vec![7; BLOCK_BYTES as usize]);
-        self.cluster.submit(self.node, self.device, op)
+        self.cluster.submit(self.node, self.device, write_block(0, 7))
     }
 
     fn is_answered(&mut self, tag: Tag) -> bool {
@@ -432,9 +431,7 @@ fn a_held_write_waits_and_a_read_does_not() {
     one.refused(2, BarrierStep::Take(SnapshotId(1)), "not held any more");
     let waiting = one.write();
     assert!(!one.is_answered(waiting), "a held write was answered");
-    let read = BlockOp::Read { offset: 0, length: 512 };
-    let bytes = read_bytes(one.cluster.call(one.node, one.device, read));
-    assert!(bytes.iter().all(|byte| *byte == 7));
+    one.cluster.assert_filled(one.node, one.device, 0, 512, 7);
     let taken = one.hold(1, BarrierStep::Take(SnapshotId(1)));
     assert!(matches!(taken, Ok(CommandReply::Committed(_))), "{taken:?}");
     assert!(one.is_answered(waiting), "it goes on behind the snapshot");

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use cairn_api::block::{BlockOp, BlockReply, Tag};
+use cairn_api::block::{BlockReply, Tag};
 use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_core::event::{Command, DeviceId, GroupSpec, MemberChange, MemberKind};
-use cairn_sim::cluster::{Cluster, Setup};
+use cairn_sim::cluster::{Cluster, Setup, ops};
 
 use crate::common::{VOLUME, leave_room};
 use crate::members::newcomer;
@@ -34,10 +34,9 @@ fn with_full_witness(departure: MemberChange) -> (Cluster, GroupSpec, DeviceId, 
     cluster.crash(1);
     change(&mut cluster, departure);
     let waiting = (0..128).find_map(|chunk| {
-        let (offset, data) = (chunk * CHUNK_BYTES, vec![7; CHUNK_BYTES as usize].into());
-        let tag = cluster.submit(0, device, BlockOp::Write { offset, data });
-        let is_answered = |cluster: &Cluster| cluster.nodes[0].replies.contains_key(&(device, tag));
-        (!cluster.run_until(Duration::from_secs(20), is_answered)).then_some(tag)
+        let write = ops::write(chunk * CHUNK_BYTES, vec![7; CHUNK_BYTES as usize]);
+        let tag = cluster.submit(0, device, write);
+        (!cluster.await_reply(0, device, tag, Duration::from_secs(20))).then_some(tag)
     });
     let tag = waiting.expect("32 MiB were acknowledged beside a witness with room for 4");
     let status = cluster.status(0, VOLUME);

@@ -8,7 +8,7 @@ use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_core::event::{
     Base, CHUNK_BLOCKS, Command, CommandReply, DeviceId, GroupSpec, HistoryStep, MemberKind, RestoreStep, Supplied,
 };
-use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, ops, read_bytes};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, ops};
 
 use crate::common::{VOLUME, leave_room};
 
@@ -56,8 +56,7 @@ fn write(cluster: &mut Cluster, node: usize, spec: &GroupSpec, chunks: Range<u64
 fn check(cluster: &mut Cluster, node: usize, spec: &GroupSpec, chunks: Range<u64>, byte: u8) {
     let device: DeviceId = cluster.open(node, spec);
     for chunk in chunks {
-        let read = read_bytes(cluster.call(node, device, read_op(chunk)));
-        assert!(read == vec![byte; CHUNK_BYTES as usize], "chunk {chunk} is wrong");
+        cluster.assert_filled(node, device, chunk * u64::from(CHUNK_BYTES), CHUNK_BYTES, byte);
     }
     cluster.close(node, device);
 }
@@ -198,8 +197,7 @@ fn a_witness_with_a_long_tail_of_an_old_term_catches_up_while_a_replica_is_lost(
     cluster.perform(0, device, write_op(0, 1));
     cluster.hang_disk(0, 10 * SECOND, false);
     for block in 0..60 {
-        let (offset, data) = (block * 8192, vec![1; 4096].into());
-        cluster.submit(0, device, BlockOp::Write { offset, data });
+        cluster.submit(0, device, ops::write(block * 8192, vec![1; 4096]));
     }
     cluster.run(Duration::from_millis(200));
     let tail: u64 = cluster.status(WITNESS, VOLUME).last.get();

@@ -134,10 +134,8 @@ impl Aged {
 
     fn verify(&mut self) {
         for (slot, value) in (0..).zip(&self.values) {
-            let found = self
-                .cluster
-                .read(0, self.device, slot * SLOT_BYTES, SLOT_BYTES.try_into().unwrap());
-            assert!(found == vec![*value; found.len()], "slot {slot}");
+            self.cluster
+                .assert_filled(0, self.device, slot * SLOT_BYTES, SLOT_BYTES as u32, *value);
         }
     }
 }

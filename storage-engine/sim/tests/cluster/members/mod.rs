@@ -12,7 +12,7 @@ use cairn_core::event::{Command, CommandError, CommandReply, GroupSpec, GroupSta
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, disk_id, node_id, ops};
 use cairn_sim::workload::Workload;
 
-use crate::common::{VOLUME, with_volume};
+use crate::common::{VOLUME, read_blocks, with_volume, write_block};
 
 const BLOCKS: u64 = 300;
 
@@ -353,11 +353,9 @@ fn a_gateway_whose_own_replica_is_gone_asks_the_others() {
         scene.cluster.execute(0, Command::DropGroup(VOLUME));
         // It is opened as it was created: the first member that it knows is its own node's.
         let device = scene.cluster.open(0, &scene.spec.clone());
-        let write = ops::write(0, vec![7; 4096]);
-        let mut tags = vec![scene.cluster.submit(0, device, write)];
+        let mut tags = vec![scene.cluster.submit(0, device, write_block(0, 7))];
         for block in 1..=requests {
-            let read = ops::read(block * 4096, 4096);
-            tags.push(scene.cluster.submit(0, device, read));
+            tags.push(scene.cluster.submit(0, device, read_blocks(block, 1)));
         }
         for tag in tags {
             let replied = scene.cluster.await_reply(0, device, tag, Duration::from_secs(10));

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use cairn_api::block::BlockReply;
 use cairn_core::event::{Command, DeviceId};
-use cairn_sim::cluster::{Cluster, Setup, ops};
+use cairn_sim::cluster::{Cluster, Setup};
 
 use super::VOLUME;
-use crate::common::with_device;
+use crate::common::{with_device, write_block};
 
 fn avoid(cluster: &mut Cluster, node: usize, avoids: bool) {
     cluster.execute(node, Command::AvoidLeading(avoids));
@@ -17,11 +17,8 @@ fn avoid(cluster: &mut Cluster, node: usize, avoids: bool) {
 /// Node 0 writes for eight seconds, without a stall. Gives who leads then, and in which term.
 fn write(cluster: &mut Cluster, device: DeviceId) -> (usize, u64) {
     for _ in 0..80 {
-        let op = ops::write(0, vec![1; 4096]);
-        assert_eq!(
-            cluster.call_within(0, device, op, Duration::from_millis(300)),
-            Some(Ok(BlockReply::Done))
-        );
+        let reply = cluster.call_within(0, device, write_block(0, 1), Duration::from_millis(300));
+        assert_eq!(reply, Some(Ok(BlockReply::Done)));
         cluster.run(Duration::from_millis(100));
     }
     (cluster.leader(VOLUME).unwrap(), cluster.status(0, VOLUME).term.get())
