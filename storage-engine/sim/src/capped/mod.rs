@@ -56,10 +56,7 @@ impl Draw {
     }
 
     fn setup(&mut self) -> Setup {
-        Setup {
-            mutant: self.mutant,
-            ..World::setup(self.rng.draw())
-        }
+        World::setup(self.rng.draw()).with_mutant(self.mutant)
     }
 
     fn choose<T: Copy>(&mut self, options: &[T]) -> T {

@@ -111,14 +111,7 @@ pub(super) fn writers_on_slow_disks(draw: &mut Draw) -> (World, Vec<Figure>) {
 pub(super) fn scan_and_scrub(draw: &mut Draw) -> (World, Vec<Figure>) {
     let mut world: World = draw.world(Hardware::HardDisk);
     let [table, database]: [usize; 2] = [(); 2].map(|()| world.add_volume(64 * MIB, 0));
-    world.pass(
-        table..database,
-        Pattern {
-            depth: 256,
-            ..Pattern::DATABASE
-        },
-        64 * MIB,
-    );
+    world.pass(table..database, Pattern::database(256), 64 * MIB);
     world.start(database..database + 1, Pattern::DATABASE, u64::MAX);
     let alone: u64 = world.run(2 * SECOND);
     for node in 0..3 {

@@ -70,14 +70,7 @@ pub(super) fn follower_stops(draw: &mut Draw) -> (World, Vec<Figure>) {
     let mut world: World = world_on(draw, Hardware::Lan);
     world.add_volume(16 * MIB, 0);
     let depth: u64 = draw.choose(&[1, 8]);
-    world.start(
-        0..1,
-        Pattern {
-            depth,
-            ..Pattern::DATABASE
-        },
-        u64::MAX,
-    );
+    world.start(0..1, Pattern::database(depth), u64::MAX);
     world.run(draw.rng.between(500, 1000) * MILLISECOND);
     match draw.rng.below(3) {
         0 => world.cluster.pause(1, 2 * SECOND),

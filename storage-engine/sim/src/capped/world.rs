@@ -74,7 +74,12 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    pub const DATABASE: Self = Self::writes(8 * KIB, 1).at_random();
+    pub const DATABASE: Self = Self::database(1);
+
+    /// Pages at random offsets, so many at a time.
+    pub const fn database(depth: u64) -> Self {
+        Self::writes(8 * KIB, depth).at_random()
+    }
 
     pub const fn writes(bytes: u64, depth: u64) -> Self {
         Self {

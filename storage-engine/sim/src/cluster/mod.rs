@@ -121,9 +121,35 @@ impl Setup {
         Self { nodes, ..self }
     }
 
+    pub fn with_mutant(self, mutant: Mutant) -> Self {
+        Self { mutant, ..self }
+    }
+
+    pub fn with_drift(self, drift_ppm_max: u64) -> Self {
+        Self { drift_ppm_max, ..self }
+    }
+
+    /// Disks of `mib` MiB.
+    pub fn with_disks(mut self, mib: u64) -> Self {
+        self.disk_bytes = mib << 20;
+        self
+    }
+
     /// Disks of `mib` MiB with segments of 2 MiB, which fill soon.
     pub fn with_small_disks(mut self, mib: u64) -> Self {
         (self.disk_bytes, self.segment_bytes) = (mib << 20, 2 << 20);
+        self
+    }
+
+    /// Disks that transfer at most so many bytes a second.
+    pub fn with_disk_rate(mut self, bytes_per_s: u64) -> Self {
+        self.disk_caps.bytes_per_s = bytes_per_s;
+        self
+    }
+
+    /// So short a log that a replica that was away is soon given a state.
+    pub fn with_short_log(mut self) -> Self {
+        (self.limits.headers_kept_max, self.limits.log_kept_max) = (64, 40);
         self
     }
 

@@ -15,13 +15,8 @@ use crate::mutant::Mutant;
 const BLOCKS: u32 = 600;
 
 pub(super) fn check(seed: u64, mutant: Mutant) {
-    let (mut cluster, mut rng) = (
-        Cluster::new(Setup {
-            mutant,
-            ..Setup::new(seed)
-        }),
-        Rng::new(seed),
-    );
+    let mut cluster: Cluster = Cluster::new(Setup::new(seed).with_mutant(mutant));
+    let mut rng: Rng = Rng::new(seed);
     let (spec, first): (GroupSpec, u64) = (cluster.spec(GroupId(2), 1024, 3), rng.below(256));
     let (offset, length): (u64, u32) = (first * BLOCK_BYTES, BLOCKS * BLOCK_SIZE);
     cluster.create(&spec);

@@ -45,12 +45,8 @@ fn write_of(number: u64) -> BlockOp {
 /// Runs one disaster.
 pub(super) fn check(seed: u64, mutant: Mutant) {
     let mut rng: Rng = Rng::new(seed ^ 0x5A17_A6E0);
-    let mut setup = Setup {
-        nodes: 6,
-        mutant,
-        compares: true,
-        ..Setup::new(seed).with_small_disks(64)
-    };
+    let mut setup: Setup = Setup::new(seed).with_nodes(6).with_small_disks(64).with_mutant(mutant);
+    setup.compares = true;
     setup.limits.log_kept_max = if rng.chance(50) { 8 } else { 1000 };
     let mut cluster: Cluster = Cluster::new(setup);
     let spec: GroupSpec = cluster.create_group(VOLUME, BLOCKS, 3);

@@ -45,11 +45,10 @@ struct Walk {
 /// Runs one walk.
 pub(super) fn check(seed: u64, mutant: Mutant) {
     let mut rng: Rng = Rng::new(seed ^ 0x512E_5000);
-    let mut setup: Setup = Setup {
-        nodes: REPLICAS + 1,
-        mutant,
-        ..Setup::new(seed).with_small_disks(64)
-    };
+    let mut setup: Setup = Setup::new(seed)
+        .with_nodes(REPLICAS + 1)
+        .with_small_disks(64)
+        .with_mutant(mutant);
     setup.limits.log_kept_max = [8, 1000][rng.pick(2)];
     let mut cluster: Cluster = Cluster::new(setup);
     let (group, blocks): (GroupId, u64) = match rng.chance(25) {

@@ -7,7 +7,6 @@ use cairn_api::block::{BlockOp, Tag};
 use cairn_api::ids::SnapshotId;
 use cairn_core::event::{DeviceId, GroupSpec};
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, ops, read_bytes};
-use cairn_sim::disk::timing::DiskCaps;
 
 use crate::common::VOLUME;
 
@@ -116,18 +115,11 @@ struct Scene {
 
 impl Scene {
     fn new(seed: u64, replicas: usize) -> Self {
-        Self::of(&Setup::new(seed), replicas)
+        Self::of(Setup::new(seed), replicas)
     }
 
-    fn of(setup: &Setup, replicas: usize) -> Self {
-        let mut cluster: Cluster = Cluster::new(Setup {
-            nodes: 4,
-            disk_caps: DiskCaps {
-                bytes_per_s: 200 * MIB,
-                ..DiskCaps::default()
-            },
-            ..setup.clone()
-        });
+    fn of(setup: Setup, replicas: usize) -> Self {
+        let mut cluster: Cluster = Cluster::new(setup.with_nodes(4).with_disk_rate(200 * MIB));
         let spec = cluster.create_group_on(VOLUME, VOLUME_BYTES / 4096, &[0, 1, 2][..replicas]);
         let device: DeviceId = cluster.open(0, &spec);
         for number in 0..VOLUME_BYTES / PIECE {
@@ -235,14 +227,9 @@ fn a_follower_serves_a_backup_wherever_its_gateway_is() {
 
 #[test]
 fn a_follower_that_reads_is_not_taken_for_a_faster_disk_where_flushes_are_slow() {
-    let write_latency: (u64, u64) = (8 * MILLISECOND, 10 * MILLISECOND);
-    let mut scene: Scene = Scene::of(
-        &Setup {
-            write_latency,
-            ..Setup::new(56)
-        },
-        3,
-    );
+    let mut setup: Setup = Setup::new(56);
+    setup.write_latency = (8 * MILLISECOND, 10 * MILLISECOND);
+    let mut scene: Scene = Scene::of(setup, 3);
     let (mut client, mut backup): (User, User) = (User::new(0, scene.device, 1, write), scene.backup(0));
     let term = scene.cluster.status(0, VOLUME).term;
     scene.run(&mut [&mut client, &mut backup], 6 * SECOND);

@@ -7,10 +7,7 @@ use cairn_sim::cluster::{Cluster, SECOND, Setup};
 use crate::common::{VOLUME, leader_and_follower, with_load};
 
 fn setup(seed: u64) -> Setup {
-    let mut setup = Setup {
-        disk_bytes: 512 << 20,
-        ..Setup::new(seed)
-    };
+    let mut setup = Setup::new(seed).with_disks(512);
     // Small bounds, so that a short test passes them many times.
     setup.limits.link_bytes_max = 1 << 20;
     setup.limits.headers_kept_max = 64;

@@ -14,14 +14,8 @@ use super::members::Scene;
 use crate::common::{VOLUME, leader_and_follower, with_device, with_volume};
 
 fn setup(seed: u64) -> Setup {
-    let mut setup = Setup {
-        disk_bytes: 512 << 20,
-        ..Setup::new(seed)
-    };
-    setup.limits.headers_kept_max = 64;
     // A second of the workload writes many times as much.
-    setup.limits.log_kept_max = 40;
-    setup
+    Setup::new(seed).with_disks(512).with_short_log()
 }
 
 struct Stage {

@@ -24,12 +24,7 @@ struct Scene {
 impl Scene {
     /// A volume with one replica, so that no peer can make up for what a growth loses.
     fn new(seed: u64) -> Self {
-        let mut cluster: Cluster = Cluster::new(Setup {
-            nodes: 1,
-            disk_bytes: SMALL_BYTES,
-            segment_bytes: 2 << 20,
-            ..Setup::new(seed)
-        });
+        let mut cluster: Cluster = Cluster::new(Setup::new(seed).with_nodes(1).with_small_disks(SMALL_BYTES >> 20));
         cluster.crash(0);
         cluster.write_superblocks(0);
         cluster.recover(0);

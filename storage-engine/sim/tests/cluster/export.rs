@@ -91,9 +91,7 @@ fn the_loss_of_any_one_block_is_harmless_or_reported() {
 /// The state keeps blocks of the checkpoint and of the log behind it.
 #[test]
 fn a_state_that_was_received_is_read_with_its_snapshots() {
-    let mut setup: Setup = Setup::new(11);
-    (setup.limits.headers_kept_max, setup.limits.log_kept_max) = (64, 40);
-    let (mut cluster, spec, device) = with_device(setup, 4096, 3);
+    let (mut cluster, spec, device) = with_device(Setup::new(11).with_short_log(), 4096, 3);
     for write in 1..=300_u64 {
         let (lba, data): (u64, Bytes) = (
             if write < 30 { write * 100 } else { write % 50 * 20 },

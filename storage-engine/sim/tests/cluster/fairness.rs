@@ -7,7 +7,6 @@ use cairn_api::block::{BlockOp, BlockReply, Tag};
 use cairn_api::ids::GroupId;
 use cairn_core::event::{DeviceId, GroupSpec};
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops};
-use cairn_sim::disk::timing::DiskCaps;
 
 const LARGE: GroupId = GroupId(2);
 const SMALL: GroupId = GroupId(3);
@@ -67,15 +66,10 @@ impl Volume {
 
 /// The small volume's latencies beside the large one, sorted, and the bytes that the large one has moved.
 fn latencies(load: Load, replicas: usize, is_fair: bool) -> (Vec<u64>, u64) {
-    let mut setup = Setup {
-        nodes: replicas,
-        disk_bytes: 512 << 20,
-        disk_caps: DiskCaps {
-            bytes_per_s: DISK_BYTES_PER_S,
-            ..DiskCaps::default()
-        },
-        ..Setup::new(4)
-    };
+    let mut setup = Setup::new(4)
+        .with_nodes(replicas)
+        .with_disks(512)
+        .with_disk_rate(DISK_BYTES_PER_S);
     setup.limits.is_fair = is_fair;
     let mut cluster = Cluster::new(setup);
     let volumes = [LARGE, SMALL].map(|group| {

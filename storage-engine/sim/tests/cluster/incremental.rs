@@ -39,12 +39,7 @@ impl Disk {
     }
 
     fn sized(seed: u64, leaves: u64, map_bytes_max: u64, disk_mib: u64) -> Self {
-        let mut setup: Setup = Setup {
-            nodes: 1,
-            disk_bytes: disk_mib << 20,
-            segment_bytes: 4 << 20,
-            ..Setup::new(seed)
-        };
+        let mut setup: Setup = Setup::new(seed).with_nodes(1).with_disks(disk_mib);
         (setup.limits.map_bytes_max, setup.limits.scrub.bytes_per_s) = (map_bytes_max, 0);
         let (mut cluster, spec) = with_volume(setup, leaves * LEAF, 1);
         let mut disk: Self = Self {

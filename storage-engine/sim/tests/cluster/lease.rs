@@ -22,10 +22,7 @@ fn write_byte(cluster: &mut Cluster, node: usize, device: DeviceId, byte: u8, li
 /// A cluster whose leadership stays where it is unless somebody fails, a device on each node, and who leads. The first
 /// byte is 1.
 fn led(seed: u64, drift_ppm_max: u64) -> (Cluster, Vec<DeviceId>, [usize; 3]) {
-    let mut setup = Setup {
-        drift_ppm_max,
-        ..Setup::new(seed)
-    };
+    let mut setup = Setup::new(seed).with_drift(drift_ppm_max);
     setup.limits.move_leadership = false;
     let (mut cluster, spec) = with_volume(setup, 64, 3);
     let leader = cluster.leader(VOLUME).unwrap();
@@ -191,11 +188,7 @@ fn a_volume_that_was_just_made_changes_hands_at_once() {
 #[test]
 fn leadership_moves_under_load_without_a_stale_read() {
     for seed in 280..282 {
-        let setup = Setup {
-            drift_ppm_max: 20_000,
-            ..Setup::new(seed)
-        };
-        let (mut cluster, mut load) = with_load(setup, 64, 3);
+        let (mut cluster, mut load) = with_load(Setup::new(seed).with_drift(20_000), 64, 3);
         for node in 0..3 {
             load.open(&mut cluster, node);
             let reader = load.clients.last_mut().unwrap();

@@ -32,12 +32,8 @@ pub(super) fn at_random(seed: u64, size: u64, blocks: u64) -> impl Iterator<Item
 
 /// A cluster, and the capacity of each of its disks.
 fn cluster(nodes: usize, disk_mib: u64, segment_mib: u64) -> (Cluster, u64) {
-    let mut setup = Setup {
-        nodes,
-        disk_bytes: disk_mib << 20,
-        segment_bytes: segment_mib << 20,
-        ..Setup::new(SEED)
-    };
+    let mut setup = Setup::new(SEED).with_nodes(nodes).with_disks(disk_mib);
+    setup.segment_bytes = segment_mib << 20;
     setup.limits.scrub.bytes_per_s = 0;
     let mut cluster = Cluster::new(setup);
     cluster.await_recovery();

@@ -21,11 +21,7 @@ struct Bench {
 
 impl Bench {
     fn new(seed: u64) -> Self {
-        let setup = Setup {
-            drift_ppm_max: 0,
-            ..Setup::new(seed)
-        };
-        let (mut cluster, spec) = with_volume(setup, BLOCKS, 3);
+        let (mut cluster, spec) = with_volume(Setup::new(seed).with_drift(0), BLOCKS, 3);
         let device = cluster.open(1, &spec);
         let mut bench = Self {
             cluster,

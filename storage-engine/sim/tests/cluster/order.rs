@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use cairn_core::config::{OrderingSettings, SpaceSettings};
 use cairn_core::event::DeviceId;
 
 use cairn_sim::cluster::{Cluster, Setup};
@@ -60,20 +59,14 @@ fn read_through(cluster: &mut Cluster, device: DeviceId, bytes: &[u8]) -> u64 {
 fn setup(seed: u64, window_segments_max: u32) -> Setup {
     let mut setup = Setup::new(seed).with_small_disks(256);
     setup.limits.scrub.bytes_per_s = 0;
-    setup.limits.space = SpaceSettings {
-        window_segments_max: Some(window_segments_max),
-        ..SpaceSettings::default()
-    };
+    setup.limits.space.window_segments_max = Some(window_segments_max);
     setup
 }
 
 #[test]
 fn what_is_read_in_many_pieces_lies_together_after_a_while() {
     let mut setup = setup(41, 2);
-    setup.limits.ordering = OrderingSettings {
-        after_reads: 2,
-        ..OrderingSettings::default()
-    };
+    setup.limits.ordering.after_reads = 2;
     let (mut cluster, spec, device) = with_device(setup, 32 * MIB / BLOCK, 3);
     let bytes = write_in_pieces(&mut cluster, device, READ);
     // What is still in the log is not moved.

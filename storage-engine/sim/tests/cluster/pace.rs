@@ -6,7 +6,6 @@ use bytes::Bytes;
 use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_core::event::{Command, DeviceId, GroupSpec, GroupStatus, MemberChange, RebuildLimit};
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands};
-use cairn_sim::disk::timing::DiskCaps;
 
 use crate::members::newcomer;
 
@@ -14,13 +13,7 @@ const MIB: u64 = 1 << 20;
 const VOLUME_MIB: u64 = 48;
 
 fn setup() -> Setup {
-    Setup {
-        disk_caps: DiskCaps {
-            bytes_per_s: 200 * MIB,
-            ..DiskCaps::default()
-        },
-        ..Setup::new(41)
-    }
+    Setup::new(41).with_disk_rate(200 * MIB)
 }
 
 /// A volume with one replica, written all over.

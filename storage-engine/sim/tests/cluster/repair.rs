@@ -288,10 +288,7 @@ fn payload_places(cluster: &Cluster, node: usize) -> Vec<u64> {
 #[test]
 fn a_follower_catches_up_from_a_leader_whose_old_entries_have_rotted() {
     for seed in 650..653 {
-        let mut setup = Setup {
-            disk_bytes: 4 << 30,
-            ..Setup::new(seed)
-        };
+        let mut setup = Setup::new(seed).with_disks(4096);
         // Most entries are then to be looked up on the disk, at the leader and at the peer that helps out.
         setup.limits.headers_kept_max = 64;
         // No checkpoint cuts the log while the follower is away.

@@ -57,8 +57,7 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut setup = Setup::new(seed).with_nodes(4);
-        (setup.limits.headers_kept_max, setup.limits.log_kept_max) = (64, 40);
+        let mut setup = Setup::new(seed).with_nodes(4).with_short_log();
         if seed.is_multiple_of(2) {
             setup.limits.map_bytes_max = 8 << 10;
         }

@@ -9,9 +9,7 @@ use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
 use crate::common::{VOLUME, with_volume};
 
 fn cluster(seed: u64) -> (Cluster, GroupSpec) {
-    let mut setup: Setup = Setup::new(seed);
-    (setup.limits.headers_kept_max, setup.limits.log_kept_max) = (64, 40);
-    with_volume(setup, 256, 3)
+    with_volume(Setup::new(seed).with_short_log(), 256, 3)
 }
 
 #[test]

@@ -22,11 +22,7 @@ fn seeds() -> Vec<u64> {
 }
 
 fn setup(seed: u64, rng: &mut Rng) -> Setup {
-    let mut setup = Setup {
-        disk_bytes: 512 << 20,
-        drift_ppm_max: rng.below(20_000),
-        ..Setup::new(seed)
-    };
+    let mut setup = Setup::new(seed).with_disks(512).with_drift(rng.below(20_000));
     if rng.chance(50) {
         setup.limits.link_bytes_max = 512 << 10;
     }

@@ -34,9 +34,7 @@ struct World {
 impl World {
     /// The volume's first block holds 1.
     fn new(seed: u64) -> Self {
-        let mut setup = Setup::new(seed);
-        (setup.limits.headers_kept_max, setup.limits.log_kept_max) = (64, 40);
-        let (cluster, spec) = with_volume(setup, 256, 3);
+        let (cluster, spec) = with_volume(Setup::new(seed).with_short_log(), 256, 3);
         let mut world = Self { cluster, spec };
         world.fill(1, 1);
         world

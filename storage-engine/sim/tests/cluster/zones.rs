@@ -15,7 +15,6 @@ use cairn_format::superblock::Geometry;
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, MILLISECOND, Setup, ops};
 use cairn_sim::disk::SimDisk;
-use cairn_sim::disk::timing::DiskCaps;
 
 /// The unit of all writes. Long ones have four.
 const SLOT_BYTES: u64 = 32 << 10;
@@ -35,16 +34,8 @@ struct Aged {
 
 impl Aged {
     fn new(segments: u64, space: SpaceSettings) -> Self {
-        let mut setup: Setup = Setup {
-            nodes: 1,
-            disk_bytes: segments * SEGMENT_BYTES,
-            segment_bytes: SEGMENT_BYTES,
-            disk_caps: DiskCaps {
-                bytes_per_s: 200 << 20,
-                ..DiskCaps::default()
-            },
-            ..Setup::new(78)
-        };
+        let mut setup: Setup = Setup::new(78).with_nodes(1).with_disk_rate(200 << 20);
+        (setup.disk_bytes, setup.segment_bytes) = (segments * SEGMENT_BYTES, SEGMENT_BYTES);
         (setup.limits.space, setup.limits.scrub.bytes_per_s) = (space, 0);
         let mut cluster: Cluster = Cluster::new(setup);
         cluster.await_recovery();

@@ -28,12 +28,7 @@ pub(super) struct Scene {
 impl Scene {
     pub fn new(seed: u64, nodes: usize) -> Self {
         // Every newcomer to a disk writes the whole log to it, and nothing is reclaimed yet.
-        let setup = Setup {
-            nodes,
-            disk_bytes: 2 << 30,
-            ..Setup::new(seed)
-        };
-        Self::with(setup, 3)
+        Self::with(Setup::new(seed).with_nodes(nodes).with_disks(2048), 3)
     }
 
     pub fn with(setup: Setup, members: usize) -> Self {
@@ -288,14 +283,7 @@ fn an_idle_gateway_is_told_of_members_that_it_never_met() {
 #[test]
 fn a_group_grows_and_shrinks() {
     for seed in 916..919 {
-        let mut scene = Scene::with(
-            Setup {
-                nodes: 6,
-                disk_bytes: 256 << 20,
-                ..Setup::new(seed)
-            },
-            1,
-        );
+        let mut scene = Scene::with(Setup::new(seed).with_nodes(6).with_disks(256), 1);
         for (number, node) in [(2, 1), (3, 2), (4, 3), (5, 4)] {
             scene.join(newcomer(number, node));
             scene.change(MemberChange::AddLearner(newcomer(number, node)));
