@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::{GroupId, SnapshotId};
-use cairn_core::event::{Base, CHUNK_BLOCKS, Command, GroupSpec, HistoryStep, MemberKind, RestoreStep, Supplied};
+use cairn_core::event::{Base, CHUNK_BLOCKS, Command, GroupSpec, HistoryStep, MemberKind};
 use cairn_sim::cluster::{Cluster, Setup, commands, ops};
 
-use crate::common::VOLUME;
+use crate::common::{VOLUME, base_of, supply_chunk};
 
 const OTHER: GroupId = GroupId(3);
 const BALLAST: GroupId = GroupId(100);
@@ -61,11 +61,7 @@ fn snapshot(cluster: &mut Cluster, spec: &GroupSpec) -> Base {
     assert_eq!(write(cluster, spec, VOLUME_MIB, 1), VOLUME_MIB);
     cluster.demand(0, commands::create_snapshot(VOLUME, OLD));
     cluster.run(Duration::from_secs(2));
-    Base {
-        group: VOLUME,
-        snapshot: OLD,
-        blocks: spec.size_blocks,
-    }
+    base_of(spec, OLD)
 }
 
 fn assert_contains(cluster: &mut Cluster, spec: &GroupSpec, byte: u8) {
@@ -140,11 +136,8 @@ fn a_restore_that_the_witness_stops_goes_on_alone() {
     cluster.crash(1);
     cluster.run(Duration::from_secs(2));
     let supply = |cluster: &mut Cluster, chunk: u64| {
-        let blocks = chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
-        let data = vec![1; CHUNK_BLOCKS as usize * 4096].into();
         cluster.run(Duration::from_millis(100));
-        let step = RestoreStep::Supply(vec![Supplied { blocks, data }]);
-        cluster.command(0, Command::Restore(VOLUME, step)).is_ok()
+        cluster.command(0, supply_chunk(chunk, 1)).is_ok()
     };
     let chunks = spec.size_blocks / CHUNK_BLOCKS;
     let stopped = (0..chunks).find(|chunk| !supply(&mut cluster, *chunk)).unwrap();

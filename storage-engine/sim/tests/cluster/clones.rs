@@ -9,6 +9,8 @@ use cairn_core::map::{Change, ChangeKind};
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
 
+use crate::common::base_of;
+
 const SOURCE: GroupId = GroupId(2);
 const CLONE: GroupId = GroupId(3);
 const SECOND: GroupId = GroupId(4);
@@ -46,9 +48,7 @@ impl World {
         let rng = Rng::new(seed);
         let mut world = Self { cluster, rng, last: 0 };
         let mut source = world.opened(spec, vec![0; BLOCKS as usize]);
-        for _ in 0..40 {
-            world.change(&mut source);
-        }
+        world.change_often(&mut source, 40);
         (world, source)
     }
 
@@ -76,6 +76,10 @@ impl World {
             ops::write(at * BLOCK_BYTES, data)
         };
         self.cluster.perform(0, volume.device, op);
+    }
+
+    fn change_often(&mut self, volume: &mut Volume, times: usize) {
+        (0..times).for_each(|_| self.change(volume));
     }
 
     fn check(&mut self, volume: &Volume) {
@@ -124,13 +128,13 @@ impl World {
 
     fn clone_of(&mut self, source: &Volume, snapshot: SnapshotId, group: GroupId, size_blocks: u64) -> Volume {
         self.snapshot(source, snapshot);
-        let base = Base {
-            group: source.spec.group,
-            snapshot,
-            blocks: source.blocks.len() as u64,
-        };
+        self.create_clone(source, snapshot, group, size_blocks)
+    }
+
+    /// Creates and opens a clone, whether or not its snapshot exists.
+    fn create_clone(&mut self, source: &Volume, snapshot: SnapshotId, group: GroupId, size_blocks: u64) -> Volume {
         let mut spec = self.cluster.spec(group, size_blocks, 3);
-        spec.base = Some(base);
+        spec.base = Some(base_of(&source.spec, snapshot));
         self.cluster.create(&spec);
         let mut blocks = source.blocks.clone();
         blocks.resize(size_blocks as usize, 0);
@@ -206,9 +210,7 @@ fn a_clone_and_its_source_go_their_own_ways_and_the_clone_outlives_the_source() 
         }
         world.check(&clone);
         world.restart(&mut [&mut clone]);
-        for _ in 0..20 {
-            world.change(&mut clone);
-        }
+        world.change_often(&mut clone, 20);
         world.check(&clone);
         world.cluster.quiesce(&clone.spec);
     }
@@ -220,9 +222,7 @@ fn snapshots_of_a_clone_and_their_differences_are_exact_while_it_is_filled() {
     let mut clone = world.clone_of(&source, SNAPSHOT, CLONE, BLOCKS);
     let mut taken: Vec<(SnapshotId, Vec<u64>)> = Vec::new();
     for number in 0..8 {
-        for _ in 0..6 {
-            world.change(&mut clone);
-        }
+        world.change_often(&mut clone, 6);
         let id = SnapshotId(100 + number);
         world.snapshot(&clone, id);
         taken.push((id, clone.blocks.clone()));
@@ -362,18 +362,14 @@ fn a_replica_that_is_behind_the_log_is_given_the_state_of_a_clone() {
         let away = if leader == 2 { 1 } else { 2 };
         world.cluster.crash(away);
         for number in 0..3 {
-            for _ in 0..10 {
-                world.change(&mut clone);
-            }
+            world.change_often(&mut clone, 10);
             world.snapshot(&clone, SnapshotId(100 + number));
         }
         if until_whole {
             world.await_whole(CLONE);
         }
         world.cluster.recover(away);
-        for _ in 0..10 {
-            world.change(&mut clone);
-        }
+        world.change_often(&mut clone, 10);
         world.await_whole(CLONE);
         let numbers = world.cluster.quiesce(&clone.spec);
         assert_eq!(numbers.len(), 3, "seed {seed}");
@@ -430,14 +426,7 @@ fn what_cannot_be_a_clone_is_refused() {
 #[test]
 fn a_clone_without_its_base_answers_nothing_until_the_base_is_there() {
     let (mut world, source) = World::new(81, |_| {});
-    let mut spec = world.cluster.spec(CLONE, BLOCKS, 3);
-    spec.base = Some(Base {
-        group: SOURCE,
-        snapshot: SNAPSHOT,
-        blocks: BLOCKS,
-    });
-    world.cluster.create(&spec);
-    let clone = world.opened(spec, source.blocks.clone());
+    let clone = world.create_clone(&source, SNAPSHOT, CLONE, BLOCKS);
     let at = source.blocks.iter().position(|block| *block != 0).unwrap() as u64;
     let read = ops::read(at * BLOCK_BYTES, BLOCK_BYTES as u32);
     let tag = world.cluster.submit(0, clone.device, read);

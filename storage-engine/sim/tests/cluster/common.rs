@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use cairn_api::block::BlockOp;
-use cairn_api::ids::GroupId;
+use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::units::BLOCK_BYTES;
-use cairn_core::event::{DeviceId, GroupSpec};
+use cairn_core::event::{Base, CHUNK_BLOCKS, Command, DeviceId, GroupSpec, RestoreStep, Supplied};
 use cairn_sim::cluster::{Cluster, Setup, ops};
 use cairn_sim::workload::Workload;
 
@@ -64,4 +64,20 @@ pub fn write_block(block: u64, byte: u8) -> BlockOp {
 
 pub const fn read_blocks(first: u64, blocks: u64) -> BlockOp {
     ops::read(first * BLOCK_BYTES, (blocks * BLOCK_BYTES) as u32)
+}
+
+/// A snapshot of a volume that has not grown, as the base of a clone.
+pub const fn base_of(source: &GroupSpec, snapshot: SnapshotId) -> Base {
+    Base {
+        group: source.group,
+        snapshot,
+        blocks: source.size_blocks,
+    }
+}
+
+/// Supplies a chunk of equal bytes to the restore of [`VOLUME`].
+pub fn supply_chunk(chunk: u64, byte: u8) -> Command {
+    let blocks = chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
+    let data = vec![byte; (CHUNK_BLOCKS * BLOCK_BYTES) as usize].into();
+    Command::Restore(VOLUME, RestoreStep::Supply(vec![Supplied { blocks, data }]))
 }

@@ -14,7 +14,7 @@ use cairn_format::entry::EntryHeader;
 use cairn_format::peer::{PeerEntry, PeerMessage, RaftKind, RaftMessage};
 use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, disk_id, node_id, ops, read_bytes};
 
-use crate::common::{VOLUME, with_device};
+use crate::common::{VOLUME, base_of, with_device};
 
 /// More than one round takes.
 const LEAVES: u64 = 300;
@@ -105,11 +105,46 @@ impl Scene {
         self.cluster.is_salvaged = true;
         let salvage = commands::salvage(VOLUME, self.spec.members[node], ReplicaId(3));
         self.cluster.demand(node, salvage);
+        self.read_disputed(node, Duration::from_secs(10)).unwrap()
+    }
+
+    /// Reads the block in which replicas differ through a new device on a node.
+    fn read_disputed(&mut self, node: usize, limit: Duration) -> Option<Bytes> {
         let device = self.cluster.open(node, &self.spec);
-        let read = self
+        self.cluster.call_within(node, device, DISPUTED, limit).map(read_bytes)
+    }
+
+    /// Node 2 differs and is set aside. Also returns a snapshot, as the base for clones.
+    fn with_base_set_aside(seed: u64) -> (Self, Base) {
+        let mut scene = Self::new(seed, 3);
+        scene.diverge(&[2]);
+        let base = base_of(&scene.spec, SnapshotId(1));
+        scene
             .cluster
-            .call_within(node, device, DISPUTED, Duration::from_secs(10));
-        read_bytes(read.unwrap())
+            .demand(0, commands::create_snapshot(VOLUME, base.snapshot));
+        scene.compare();
+        scene.write(0);
+        scene.cluster.run(A_WHILE);
+        (scene, base)
+    }
+
+    /// Creates a clone on these nodes, and opens it on the first.
+    fn open_clone(&mut self, group: GroupId, base: Base, nodes: &[usize]) -> DeviceId {
+        let mut spec = self.cluster.spec_on(group, base.blocks, nodes);
+        spec.base = Some(base);
+        self.cluster.create(&spec);
+        self.cluster.open(nodes[0], &spec)
+    }
+
+    #[track_caller]
+    fn await_election_of(&mut self, node: usize) {
+        let has_won = |cluster: &Cluster| cluster.nodes[node].elections_won > 0;
+        assert!(self.cluster.run_until(A_WHILE, has_won));
+    }
+
+    #[track_caller]
+    fn assert_refused_for_a_difference(&mut self, change: MemberChange) {
+        assert!(self.change(change).unwrap_err().contains("differ"));
     }
 
     fn compare(&mut self) -> Comparison {
@@ -219,8 +254,7 @@ fn nobody_serves_if_it_is_unknown_which_version_clients_have_seen() {
     for seed in 0..4 {
         let mut scene = Scene::with_unnoticed_difference(20 + seed);
         scene.cluster.crash(0);
-        let device = scene.cluster.open(3, &scene.spec);
-        let read = scene.cluster.call_within(3, device, DISPUTED, Duration::from_secs(10));
+        let read = scene.read_disputed(3, Duration::from_secs(10));
         assert!(read.is_none(), "seed {seed}");
         scene.cluster.crash(3);
         scene.cluster.run(Duration::from_secs(40));
@@ -250,9 +284,8 @@ fn a_former_leader_that_has_lost_its_running_digest_serves_alone() {
         scene.cluster.kill(0);
         scene.cluster.run(2 * A_WHILE);
         scene.cluster.recover(0);
-        let device = scene.cluster.open(3, &scene.spec);
-        let read = scene.cluster.call_within(3, device, DISPUTED, 5 * A_WHILE);
-        assert!(read_bytes(read.unwrap()) == vec![7; 4096], "seed {seed}");
+        let read = scene.read_disputed(3, 5 * A_WHILE);
+        assert!(read.unwrap() == vec![7; 4096], "seed {seed}");
         assert_eq!(scene.set_aside(), [2, 3], "seed {seed}");
     }
 }
@@ -285,15 +318,10 @@ fn a_new_leader_that_differs_from_the_former_one_hands_back() {
         // So that it hands over unchecked, and cannot be the one that finds the difference first.
         scene.set_mode(ComparisonMode::Off);
         scene.transfer_to(1);
-        assert!(
-            scene
-                .cluster
-                .run_until(A_WHILE, |cluster| cluster.nodes[1].elections_won > 0)
-        );
+        scene.await_election_of(1);
         scene.set_mode(ComparisonMode::On);
-        let device = scene.cluster.open(1, &scene.spec);
-        let read = scene.cluster.call_within(1, device, DISPUTED, Duration::from_secs(10));
-        assert!(read_bytes(read.unwrap()) == vec![7; 4096], "seed {seed}");
+        let read = scene.read_disputed(1, Duration::from_secs(10));
+        assert!(read.unwrap() == vec![7; 4096], "seed {seed}");
         scene.cluster.run(A_WHILE);
         assert_eq!((scene.cluster.leader(VOLUME), scene.set_aside()), (Some(0), vec![2, 3]));
     }
@@ -313,9 +341,8 @@ fn after_a_restart_of_all_clients_keep_the_former_leaders_version() {
         (0..3).for_each(|node| scene.cluster.start(node));
         scene.cluster.await_recovery();
         others_elected += usize::from(scene.cluster.await_leader(VOLUME, 3 * A_WHILE) != 0);
-        let device = scene.cluster.open(3, &scene.spec);
-        let read = scene.cluster.call_within(3, device, DISPUTED, 3 * A_WHILE);
-        assert!(read_bytes(read.unwrap()) == vec![7; 4096], "seed {seed}");
+        let read = scene.read_disputed(3, 3 * A_WHILE);
+        assert!(read.unwrap() == vec![7; 4096], "seed {seed}");
         scene.cluster.run(A_WHILE);
         assert_eq!(scene.set_aside(), [2, 3], "seed {seed}");
     }
@@ -328,15 +355,8 @@ fn a_follower_that_applies_nothing_delays_no_new_leader() {
     scene.cluster.run(A_WHILE);
     scene.cluster.hang_disk(2, 600 * SECOND, true);
     scene.transfer_to(1);
-    assert!(
-        scene
-            .cluster
-            .run_until(A_WHILE, |cluster| cluster.nodes[1].elections_won > 0)
-    );
-    let device = scene.cluster.open(1, &scene.spec);
-    let read = scene
-        .cluster
-        .call_within(1, device, DISPUTED, Duration::from_millis(150));
+    scene.await_election_of(1);
+    let read = scene.read_disputed(1, Duration::from_millis(150));
     assert!(read.is_some() && scene.cluster.leader(VOLUME) == Some(1));
 }
 
@@ -348,12 +368,7 @@ fn a_learner_that_differs_is_not_promoted() {
     scene.change(MemberChange::AddLearner(learner)).unwrap();
     scene.cluster.run(A_WHILE);
     scene.diverge(&[1]);
-    assert!(
-        scene
-            .change(MemberChange::Promote(learner.replica))
-            .unwrap_err()
-            .contains("differ")
-    );
+    scene.assert_refused_for_a_difference(MemberChange::Promote(learner.replica));
     assert_eq!(scene.set_aside(), [9]);
 }
 
@@ -362,12 +377,7 @@ fn a_removal_finds_a_difference_of_any_replica() {
     let mut scene = Scene::new(5, 3);
     scene.diverge(&[2]);
     for replica in [2, 1, 3] {
-        assert!(
-            scene
-                .change(MemberChange::Remove(ReplicaId(replica)))
-                .unwrap_err()
-                .contains("differ")
-        );
+        scene.assert_refused_for_a_difference(MemberChange::Remove(ReplicaId(replica)));
     }
     assert_eq!(scene.cluster.leader(VOLUME), Some(0));
 }
@@ -384,9 +394,8 @@ fn two_replicas_that_agree_do_not_outvote_the_one_that_clients_know() {
     scene.cluster.crash(0);
     scene.record_difference(&[1, 2]);
 
-    let (offset, length) = (LEAF * LEAF_BYTES + 4096, 4096);
     let device = scene.cluster.open(3, &scene.spec);
-    let tag = scene.cluster.submit(3, device, BlockOp::Read { offset, length });
+    let tag = scene.cluster.submit(3, device, DISPUTED);
     scene.cluster.run(Duration::from_secs(10));
     assert!(scene.cluster.leader(VOLUME).is_some());
     assert!(
@@ -461,28 +470,13 @@ fn a_replica_puts_off_its_campaign_until_it_knows_whether_it_is_set_aside() {
 
 #[test]
 fn a_clone_does_not_read_from_a_replica_that_is_set_aside() {
-    let mut scene = Scene::new(11, 3);
-    scene.diverge(&[2]);
-    let (group, snapshot) = (VOLUME, SnapshotId(1));
-    scene.cluster.demand(0, Command::CreateSnapshot { group, snapshot });
-    scene.compare();
-    scene.write(0);
-    scene.cluster.run(A_WHILE);
+    let (mut scene, base) = Scene::with_base_set_aside(11);
     let mut read_clone_on = |node: usize| {
-        let spec = GroupSpec {
-            base: Some(Base {
-                group,
-                snapshot,
-                blocks: LEAVES * 512,
-            }),
-            ..scene.cluster.spec_on(GroupId(3 + node as u64), LEAVES * 512, &[node])
-        };
-        scene.cluster.create(&spec);
-        let (device, offset, length) = (scene.cluster.open(node, &spec), LEAF * LEAF_BYTES + 4096, 4096);
-        let reply = scene
+        let device = scene.open_clone(GroupId(3 + node as u64), base, &[node]);
+        scene
             .cluster
-            .call_within(node, device, BlockOp::Read { offset, length }, A_WHILE);
-        reply.map(read_bytes)
+            .call_within(node, device, DISPUTED, A_WHILE)
+            .map(read_bytes)
     };
     assert!(read_clone_on(1).unwrap() == vec![7; 4096]);
     assert!(read_clone_on(2).is_none());
@@ -490,24 +484,9 @@ fn a_clone_does_not_read_from_a_replica_that_is_set_aside() {
 
 #[test]
 fn a_clone_is_not_led_where_its_base_is_set_aside() {
-    let mut scene = Scene::new(12, 3);
-    scene.diverge(&[2]);
-    let (group, snapshot, blocks) = (VOLUME, SnapshotId(1), LEAVES * 512);
-    scene.cluster.demand(0, Command::CreateSnapshot { group, snapshot });
-    scene.compare();
-    scene.write(0);
-    scene.cluster.run(A_WHILE);
+    let (mut scene, base) = Scene::with_base_set_aside(12);
     // The first member is elected, and its disk's gateway keeps asking for the lead.
-    let spec = GroupSpec {
-        base: Some(Base {
-            group,
-            snapshot,
-            blocks,
-        }),
-        ..scene.cluster.spec_on(GroupId(3), blocks, &[2, 0, 1])
-    };
-    scene.cluster.create(&spec);
-    let device = scene.cluster.open(2, &spec);
+    let device = scene.open_clone(GroupId(3), base, &[2, 0, 1]);
     scene.cluster.write(2, device, 0, vec![1; 4096]);
     for _ in 0..30 {
         let read = scene.cluster.call_within(2, device, DISPUTED, Duration::from_secs(1));

@@ -6,11 +6,11 @@ use std::time::Duration;
 use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_core::event::{
-    Base, CHUNK_BLOCKS, Command, CommandReply, DeviceId, GroupSpec, HistoryStep, MemberKind, RestoreStep, Supplied,
+    Base, CHUNK_BLOCKS, Command, CommandReply, DeviceId, GroupSpec, HistoryStep, MemberKind, RestoreStep,
 };
 use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, ops};
 
-use crate::common::{VOLUME, leave_room};
+use crate::common::{VOLUME, base_of, leave_room, supply_chunk};
 
 const CLONE: GroupId = GroupId(3);
 const BALLAST: GroupId = GroupId(4);
@@ -65,15 +65,11 @@ fn check(cluster: &mut Cluster, node: usize, spec: &GroupSpec, chunks: Range<u64
 fn base_on(cluster: &mut Cluster, nodes: [usize; 3]) -> Base {
     let source: GroupSpec = create(cluster, VOLUME, nodes, None);
     write(cluster, 0, &source, 0..CHUNKS, 7);
-    let (group, snapshot): (GroupId, SnapshotId) = (VOLUME, SnapshotId(7));
+    let snapshot: SnapshotId = SnapshotId(7);
     let leader: usize = cluster.leader(VOLUME).unwrap();
-    cluster.demand(leader, Command::CreateSnapshot { group, snapshot });
+    cluster.demand(leader, commands::create_snapshot(VOLUME, snapshot));
     cluster.run(Duration::from_secs(2));
-    Base {
-        group,
-        snapshot,
-        blocks: BLOCKS,
-    }
+    base_of(&source, snapshot)
 }
 
 fn assert_mostly_free(cluster: &mut Cluster, group: GroupId) {
@@ -125,20 +121,12 @@ fn restore_during_outage() -> (Cluster, GroupSpec, DeviceId) {
     (cluster, spec, device)
 }
 
-fn supply_command(chunk: u64) -> Command {
-    let piece: Supplied = Supplied {
-        blocks: chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS,
-        data: vec![7; CHUNK_BYTES as usize].into(),
-    };
-    Command::Restore(VOLUME, RestoreStep::Supply(vec![piece]))
-}
-
 #[test]
 fn a_restore_leaves_most_of_the_witness_to_clients_and_still_serves_their_reads() {
     let (mut cluster, spec, device): (Cluster, GroupSpec, DeviceId) = restore_during_outage();
     let supply = |cluster: &mut Cluster, chunk: u64| {
         cluster.run(Duration::from_millis(50));
-        cluster.command(0, supply_command(chunk))
+        cluster.command(0, supply_chunk(chunk, 7))
     };
     let refused: u64 = (0..CHUNKS).find(|chunk| supply(&mut cluster, *chunk).is_err()).unwrap();
     assert_mostly_free(&mut cluster, VOLUME);
@@ -160,7 +148,7 @@ fn readers_of_a_restore_leave_half_of_the_witness_to_writers() {
     let is_refused = |chunk: &u64| {
         cluster.submit(0, device, read_op(*chunk));
         cluster.run(Duration::from_millis(100));
-        cluster.command(0, supply_command(*chunk)).is_err()
+        cluster.command(0, supply_chunk(*chunk, 7)).is_err()
     };
     let supplied: u64 = (0..CHUNKS).find(is_refused).unwrap() * CHUNK_BLOCKS;
     assert!(
