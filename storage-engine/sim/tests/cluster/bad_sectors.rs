@@ -6,13 +6,14 @@ use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply};
 use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
-use cairn_core::event::{Command, CommandReply, DamageCounts, DeviceId, GroupSpec, ScrubReport, ScrubRequest};
+use cairn_core::event::{Command, DamageCounts, DeviceId, GroupSpec, ScrubReport, ScrubRequest};
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, commands};
 
-use crate::lost_blocks::{is_readable, on_small_disks, place, run_pass, scrub, sole_replica, write};
-
-const FAST: Option<u64> = Some(1 << 30);
+use crate::common::{scrub_status, write_blocks};
+use crate::lost_blocks::{
+    FAST, SURFACE_SCAN, is_readable, on_small_disks, place, run_pass, scrub, sole_replica, spoil, write,
+};
 
 /// One bad sector near the end of each segment, where a short log does not get to.
 fn spoil_segment_ends(cluster: &mut Cluster) {
@@ -45,10 +46,9 @@ pub fn overwrite(cluster: &mut Cluster, device: DeviceId, blocks: u64) {
 }
 
 fn last_pass(cluster: &mut Cluster) -> ScrubReport {
-    match cluster.command(0, Command::ScrubStatus) {
-        Ok(CommandReply::Scrub(status)) if status.running.is_none() => status.last.unwrap().0,
-        other => panic!("{other:?}"),
-    }
+    let status = scrub_status(cluster, 0);
+    assert!(status.running.is_none(), "{status:?}");
+    status.last.unwrap().0
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn a_start_after_a_stop_meets_no_bad_sector_wherever_the_log_has_got_to() {
 fn a_start_after_a_surface_scan_meets_no_bad_sector_wherever_a_crash_leaves_the_log() {
     let (mut cluster, spec, mut device) = sole_replica();
     spoil_segment_ends(&mut cluster);
-    let report: Option<ScrubReport> = run_pass(&mut cluster, 0, ScrubRequest::BeginSurface { bytes_per_s: FAST });
+    let report: Option<ScrubReport> = run_pass(&mut cluster, 0, SURFACE_SCAN);
     assert_eq!(report.unwrap().damage.unrepairable, 0);
     for round in 0..30 {
         (0..=round % 7).for_each(|_| write(&mut cluster, device, 8..208));
@@ -90,7 +90,7 @@ fn bad_sectors_under_garbage_are_remembered_until_their_segments_are_free() {
         write(&mut cluster, device, lba..lba + 1);
         cluster.nodes[0].disk.spoil(garbage);
     }
-    let report: Option<ScrubReport> = run_pass(&mut cluster, 0, ScrubRequest::BeginSurface { bytes_per_s: FAST });
+    let report: Option<ScrubReport> = run_pass(&mut cluster, 0, SURFACE_SCAN);
     let damage: DamageCounts = report.unwrap().damage;
     assert!(damage.repaired >= 16 && damage.unrepairable == 0, "{damage:?}");
     for first in (0..BLOCKS).step_by(512).cycle().take(64) {
@@ -107,12 +107,12 @@ fn writes_to_a_sole_replica_fail_rather_than_go_to_quarantined_segments() {
     let (mut cluster, _, device) = on_small_disks(1, BLOCKS);
     // The other segments cannot hold the volume.
     spoil_twenty_segments(&mut cluster);
-    run_pass(&mut cluster, 0, ScrubRequest::BeginSurface { bytes_per_s: FAST });
+    run_pass(&mut cluster, 0, SURFACE_SCAN);
     assert_eq!(cluster.space_of(0).dead, 20);
     let mut rng: Rng = Rng::new(1);
     let mut write_somewhere = |cluster: &mut Cluster| {
-        let (offset, data): (u64, Bytes) = (rng.below(BLOCKS - 64) * BLOCK_BYTES, vec![6; 64 << 12].into());
-        cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(100))
+        let write: BlockOp = write_blocks(rng.below(BLOCKS - 64), 64, 6);
+        cluster.call_within(0, device, write, Duration::from_secs(100))
     };
     let refusal = (0..2000)
         .map(|_| write_somewhere(&mut cluster))
@@ -170,8 +170,7 @@ fn a_periodic_pass_scans_the_surface_only_after_a_bad_sector() {
 fn a_repair_that_does_not_read_back_for_some_seconds_does_not_fail_the_disk() {
     let (mut cluster, _, device) = on_small_disks(3, 1024);
     write(&mut cluster, device, 0..8);
-    let place: u64 = place(&cluster, 1);
-    cluster.nodes[0].disk.spoil(place);
+    spoil(&mut cluster, 1);
     cluster.nodes[0].disk.is_out_of_spares = true;
     cluster.demand(0, commands::scrub(FAST));
     cluster.run(Duration::from_secs(7));
@@ -186,8 +185,7 @@ fn a_repair_that_does_not_read_back_for_some_seconds_does_not_fail_the_disk() {
 fn a_sector_that_keeps_no_repair_fails_each_scrub_until_it_does() {
     let (mut cluster, _, device) = on_small_disks(3, 1024);
     write(&mut cluster, device, 0..8);
-    let place: u64 = place(&cluster, 1);
-    cluster.nodes[0].disk.spoil(place);
+    spoil(&mut cluster, 1);
     for (is_out_of_spares, unrepairable) in [(true, 1), (true, 1), (false, 0)] {
         cluster.nodes[0].disk.is_out_of_spares = is_out_of_spares;
         assert_eq!(scrub(&mut cluster, 0).unrepairable, unrepairable);
@@ -246,14 +244,12 @@ fn crashes_in_any_state_of_a_quarantine_lose_nothing() {
                 device = restart(&mut cluster, &spec);
                 bad.iter().for_each(|offset| cluster.nodes[0].disk.spoil(*offset));
                 cluster.nodes[0].disk.is_out_of_spares = rng.below(4) > 0;
-                let begin: ScrubRequest = ScrubRequest::BeginSurface { bytes_per_s: FAST };
-                cluster.demand(0, Command::Scrub(begin));
+                cluster.demand(0, Command::Scrub(SURFACE_SCAN));
             }
             let piece: u64 = rng.below(fills.len() as u64);
             fills[piece as usize] = rng.between(1, 255) as u8;
-            let data: Bytes = vec![fills[piece as usize]; PIECE_BYTES as usize].into();
-            let offset: u64 = piece * u64::from(PIECE_BYTES);
-            let reply = cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(60));
+            let write: BlockOp = write_blocks(piece * 96, 96, fills[piece as usize]);
+            let reply = cluster.call_within(0, device, write, Duration::from_secs(60));
             assert_eq!(reply, Some(Ok(BlockReply::Done)), "seed {seed}");
             let pause_ms_max: u64 = [2, 200, 3000][rng.below(3) as usize];
             cluster.run(Duration::from_millis(rng.below(pause_ms_max)));
@@ -277,17 +273,15 @@ fn withholding_bad_segments() -> Cluster {
     const BLOCKS: u64 = 15_104;
     let (mut cluster, _, device) = on_small_disks(3, BLOCKS);
     spoil_twenty_segments(&mut cluster);
-    let scan: ScrubRequest = ScrubRequest::BeginSurface { bytes_per_s: FAST };
-    run_pass(&mut cluster, 0, scan);
+    run_pass(&mut cluster, 0, SURFACE_SCAN);
     assert_eq!(cluster.space_of(0).dead, 20);
     let is_lifted: bool = (0..BLOCKS).step_by(64).any(|lba| {
-        let (offset, data): (u64, Bytes) = (lba * BLOCK_BYTES, vec![6; 64 << 12].into());
-        cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(100));
+        cluster.call_within(0, device, write_blocks(lba, 64, 6), Duration::from_secs(100));
         cluster.space_of(0).dead < 20
     });
     assert!(is_lifted, "{}", cluster.describe_space());
     cluster.create_group_on(GroupId(9), 8, &[0]);
-    cluster.demand(0, Command::Scrub(scan));
+    cluster.demand(0, Command::Scrub(SURFACE_SCAN));
     cluster.run(Duration::from_secs(400));
     assert!(cluster.space_of(0).dead >= 10, "{}", cluster.describe_space());
     cluster

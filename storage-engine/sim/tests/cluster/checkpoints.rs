@@ -10,7 +10,7 @@ use cairn_core::log::recovery::Row;
 use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor};
 use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, ops};
 
-use crate::common::{VOLUME, with_device, write_blocks};
+use crate::common::{VOLUME, checkpoint, with_device, write_blocks};
 
 const BLOCKS: u64 = 4096;
 
@@ -22,8 +22,7 @@ fn stopped_after(checkpoints: usize) -> (Cluster, GroupSpec) {
             cluster.perform(0, device, write_blocks(place * 16, 16, round as u8 + 1));
         }
         if round < checkpoints {
-            cluster.execute(0, Command::Checkpoint);
-            cluster.run(Duration::from_secs(1));
+            checkpoint(&mut cluster);
         }
     }
     cluster.run(Duration::from_secs(1));
@@ -99,10 +98,12 @@ fn met(cluster: &Cluster, row: Row) -> bool {
 }
 
 /// Starts the node, which refuses its disk; gives the reason.
-fn refusal(cluster: &mut Cluster) -> String {
+#[track_caller]
+fn assert_refused(cluster: &mut Cluster, words: &str) {
     cluster.start(0);
     cluster.run(Duration::from_secs(2));
-    cluster.nodes[0].failure.clone().expect("the disk is refused")
+    let reason = cluster.nodes[0].failure.as_ref().expect("the disk is refused");
+    assert!(reason.contains(words), "{reason}");
 }
 
 #[test]
@@ -141,15 +142,13 @@ fn a_damaged_checkpoint_is_lost_and_never_taken_for_an_empty_disk() {
     for offset in ANCHOR_OFFSETS {
         cluster.nodes[0].disk.rot(offset + 100);
     }
-    let reason = refusal(&mut cluster);
-    assert!(reason.contains("no anchor left"), "{reason}");
+    assert_refused(&mut cluster, "no anchor left");
     assert!(met(&cluster, Row::CheckpointDamaged));
 
     let (mut cluster, _) = stopped_after(2);
     let table = anchor(&cluster, newest(&cluster)).checkpoint.unwrap().table;
     cluster.nodes[0].disk.rot(table.block * BLOCK_BYTES + 200);
-    let reason = refusal(&mut cluster);
-    assert!(reason.contains("has lost a part of its last checkpoint"), "{reason}");
+    assert_refused(&mut cluster, "has lost a part of its last checkpoint");
 
     // A page, which is in the chunk before the table, of a checkpoint that may not be the last.
     let (mut cluster, _) = stopped_after(2);
@@ -157,8 +156,7 @@ fn a_damaged_checkpoint_is_lost_and_never_taken_for_an_empty_disk() {
     let table = anchor(&cluster, last).checkpoint.unwrap().table;
     cluster.nodes[0].disk.rot(ANCHOR_OFFSETS[1 - last]);
     cluster.nodes[0].disk.rot((table.block - 1) * BLOCK_BYTES + 90);
-    let reason = refusal(&mut cluster);
-    assert!(reason.contains("has lost a part of its last checkpoint"), "{reason}");
+    assert_refused(&mut cluster, "has lost a part of its last checkpoint");
 }
 
 #[test]
@@ -166,8 +164,7 @@ fn a_checkpoint_that_cannot_be_read_is_tried_again() {
     let (mut cluster, spec) = stopped_after(2);
     let table = anchor(&cluster, newest(&cluster)).checkpoint.unwrap().table;
     cluster.nodes[0].disk.spoil(table.block * BLOCK_BYTES);
-    let reason = refusal(&mut cluster);
-    assert!(reason.contains("Start the engine again"), "{reason}");
+    assert_refused(&mut cluster, "Start the engine again");
     assert!(met(&cluster, Row::CheckpointUnreadable) && !met(&cluster, Row::CheckpointDamaged));
     cluster.nodes[0].disk.clear_unreadable();
     assert_whole(&mut cluster, &spec, 3);
@@ -187,8 +184,7 @@ fn an_older_checkpoint_is_used_whole_or_not_at_all() {
 fn begin_segment(cluster: &mut Cluster, spec: &GroupSpec, takes: u64) -> (DeviceId, u64) {
     assert_whole(cluster, spec, 1);
     // The first checkpoint begins a segment of its own, whose header vouches, too.
-    cluster.execute(0, Command::Checkpoint);
-    cluster.run(Duration::from_secs(1));
+    checkpoint(cluster);
     let device: DeviceId = cluster.open(0, spec);
     let geometry = cluster.nodes[0].config.geometry;
     let begun = |cluster: &Cluster| -> Option<u64> {
@@ -216,9 +212,8 @@ fn a_checkpoint_vouches_for_a_segment_that_was_begun_before_it() {
         cluster.run(Duration::from_secs(1));
         cluster.crash(0);
         cluster.nodes[0].disk.rot(header);
-        let reason: String = refusal(&mut cluster);
-        assert!(reason.contains("has lost data"), "{reason}");
-        assert!(met(&cluster, Row::LostByCheckpoint), "{reason}");
+        assert_refused(&mut cluster, "has lost data");
+        assert!(met(&cluster, Row::LostByCheckpoint));
     }
 }
 
@@ -268,8 +263,7 @@ fn commands_of_the_meta_group_outlive_checkpoints_and_restarts() {
             cluster.perform(0, device, write_blocks(place % 128 * 16, 16, round + 1));
         }
         for _ in 0..3 {
-            cluster.execute(0, Command::Checkpoint);
-            cluster.run(Duration::from_secs(1));
+            checkpoint(&mut cluster);
         }
         let before = cluster.status(0, GroupId::META);
         restart_with_meta(&mut cluster, volume.group);

@@ -3,14 +3,14 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::event::{Command, DamageCounts, DeviceId, ScrubRequest, SpaceStatus};
 use cairn_sim::cluster::{Cluster, SECOND, ops};
 
 use crate::bad_sectors::overwrite;
-use crate::lost_blocks::{is_readable, on_small_disks, place, scrub, sole_replica, write};
+use crate::common::write_blocks;
+use crate::lost_blocks::{is_readable, on_small_disks, place, scrub, sole_replica, spoil, write};
 
 fn spoil_segments(cluster: &mut Cluster, segments: Range<u32>) {
     let geometry = cluster.nodes[0].config.geometry;
@@ -37,8 +37,7 @@ fn a_block_is_not_replaced_for_read_errors_that_pass() {
 #[test]
 fn an_unreadable_block_is_kept_for_as_long_as_no_write_needs_its_segment() {
     let (mut cluster, _, device) = sole_replica();
-    let unreadable: u64 = place(&cluster, 1);
-    cluster.nodes[0].disk.spoil(unreadable);
+    spoil(&mut cluster, 1);
     // Collection meets the block again and again, for over three hours.
     for first in (8..408).step_by(2).cycle().take(1200) {
         write(&mut cluster, device, first..first + 256);
@@ -68,8 +67,8 @@ fn a_bad_block_in_every_segment_does_not_stop_collection() {
         // A third of every segment at a time, so that each victim has much to move.
         let began: u64 = cluster.now;
         for (part, first) in (0..12).flat_map(|part| strides().map(move |first| (part % 3, first))) {
-            let (offset, data): (u64, Bytes) = ((first + 1 + part * 83) * BLOCK_BYTES, vec![6; 83 << 12].into());
-            let reply = cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(45));
+            let write: BlockOp = write_blocks(first + 1 + part * 83, 83, 6);
+            let reply = cluster.call_within(0, device, write, Duration::from_secs(45));
             assert_eq!(
                 reply,
                 Some(Ok(BlockReply::Done)),
@@ -101,8 +100,7 @@ fn pinning_blocks() -> impl Iterator<Item = u64> {
 fn overwrite_the_rest(cluster: &mut Cluster, device: DeviceId) -> Option<Result<BlockReply, BlockError>> {
     let parts = (0..6).flat_map(|part| pinning_blocks().map(move |first| first + 1 + part % 3 * 85));
     let mut replies = parts.map(|first| {
-        let (offset, data): (u64, Bytes) = (first * BLOCK_BYTES, vec![6; 85 << 12].into());
-        let reply = cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(100));
+        let reply = cluster.call_within(0, device, write_blocks(first, 85, 6), Duration::from_secs(100));
         reply.expect("a write neither succeeds nor fails")
     });
     replies.find(|reply| *reply != Ok(BlockReply::Done))
@@ -113,8 +111,7 @@ fn with_pinned_segments(mibs: usize) -> (Cluster, DeviceId) {
     let (mut cluster, _, device) = on_small_disks(1, PINNED_MIBS * 256);
     overwrite(&mut cluster, device, PINNED_MIBS * 256);
     for lba in pinning_blocks().take(mibs) {
-        let place: u64 = place(&cluster, lba);
-        cluster.nodes[0].disk.spoil(place);
+        spoil(&mut cluster, lba);
     }
     (cluster, device)
 }
@@ -174,8 +171,7 @@ fn sectors_that_do_not_take_a_repair_fail_the_scrub_and_do_not_stop_collection()
     assert_eq!((damage.repaired, damage.unrepairable), (0, places.len() as u64));
     assert_eq!(cluster.nodes[0].is_startable, Some(false));
     for first in firsts().cycle().take(120) {
-        let (offset, data): (u64, Bytes) = ((first + 1) * BLOCK_BYTES, vec![6; 249 << 12].into());
-        let reply = cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(20));
+        let reply = cluster.call_within(0, device, write_blocks(first + 1, 249, 6), Duration::from_secs(20));
         assert_eq!(reply, Some(Ok(BlockReply::Done)), "{}", cluster.describe_space());
     }
     assert!(firsts().all(|lba| is_readable(&mut cluster, device, lba)));
@@ -230,8 +226,7 @@ impl Churn {
 
     fn step(&mut self, timeout: Duration) -> bool {
         let is_written: bool = [(0, 100), (self.cold.end, 1)].into_iter().all(|(first, blocks)| {
-            let (offset, data): (u64, Bytes) = (first * BLOCK_BYTES, vec![6; blocks << 12].into());
-            let write: BlockOp = BlockOp::Write { offset, data };
+            let write: BlockOp = write_blocks(first, blocks, 6);
             self.cluster.call_within(0, self.device, write, timeout) == Some(Ok(BlockReply::Done))
         });
         self.cold.end += u64::from(is_written);
@@ -241,8 +236,7 @@ impl Churn {
     /// From now on, only the cold blocks are unreadable.
     fn spoil_cold_blocks(&mut self) {
         for lba in self.cold.clone() {
-            let place: u64 = place(&self.cluster, lba);
-            self.cluster.nodes[0].disk.spoil(place);
+            spoil(&mut self.cluster, lba);
         }
         self.cluster.nodes[0].disk.read_errors_percent = 0;
     }

@@ -1,10 +1,14 @@
 //! The fixtures that many tests begin with: a cluster with one volume, and a device or a workload on it.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use cairn_api::block::BlockOp;
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::units::BLOCK_BYTES;
-use cairn_core::event::{Base, CHUNK_BLOCKS, Command, DeviceId, GroupSpec, RestoreStep, Supplied};
+use cairn_core::event::{
+    Base, CHUNK_BLOCKS, Command, CommandReply, DeviceId, GroupSpec, RestoreStep, ScrubStatus, Supplied,
+};
 use cairn_sim::cluster::{Cluster, Setup, ops};
 use cairn_sim::workload::Workload;
 
@@ -80,4 +84,17 @@ pub fn supply_chunk(chunk: u64, byte: u8) -> Command {
     let blocks = chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
     let data = vec![byte; (CHUNK_BLOCKS * BLOCK_BYTES) as usize].into();
     Command::Restore(VOLUME, RestoreStep::Supply(vec![Supplied { blocks, data }]))
+}
+
+pub fn scrub_status(cluster: &mut Cluster, node: usize) -> ScrubStatus {
+    match cluster.command(node, Command::ScrubStatus) {
+        Ok(CommandReply::Scrub(status)) => status,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Writes a checkpoint on node 0, and lets a second pass.
+pub fn checkpoint(cluster: &mut Cluster) {
+    cluster.execute(0, Command::Checkpoint);
+    cluster.run(Duration::from_secs(1));
 }

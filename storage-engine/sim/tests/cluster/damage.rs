@@ -9,6 +9,8 @@ use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, GroupStatus}
 use cairn_format::frame;
 use cairn_sim::cluster::{Cluster, Setup, checksums_of, commands, ops};
 
+use crate::common::checkpoint;
+
 const HARMED: GroupId = GroupId(2);
 const OTHER: GroupId = GroupId(3);
 const BLOCKS: u64 = 4096;
@@ -43,11 +45,6 @@ fn two_volumes(replicas: usize) -> (Cluster, GroupSpec, GroupSpec) {
     let other = cluster.create_group(OTHER, BLOCKS, 1);
     write(&mut cluster, 0, &harmed);
     (cluster, harmed, other)
-}
-
-fn checkpoint(cluster: &mut Cluster) {
-    cluster.execute(0, Command::Checkpoint);
-    cluster.run(Duration::from_secs(1));
 }
 
 fn restart(cluster: &mut Cluster) {

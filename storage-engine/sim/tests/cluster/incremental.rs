@@ -8,14 +8,14 @@ use bytes::Bytes;
 use cairn_api::block::BlockOp;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, SpaceStatus};
+use cairn_core::event::{Command, DeviceId, GroupSpec, SpaceStatus};
 use cairn_format::anchor::ANCHOR_OFFSETS;
 use cairn_format::directory::Directory;
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, Setup, commands, ops};
 use cairn_sim::disk::Lie;
 
-use crate::common::{VOLUME, with_volume};
+use crate::common::{VOLUME, scrub_status, with_volume};
 
 const LEAF: u64 = 512;
 const PATTERNS: u8 = 251;
@@ -130,6 +130,11 @@ impl Disk {
         }
         assert_eq!(self.cluster.space_of(0).live_blocks, written as u64);
     }
+
+    fn restart_and_verify(&mut self) {
+        self.restart();
+        self.verify();
+    }
 }
 
 /// Without patches, each would read a page and write one.
@@ -151,8 +156,7 @@ fn most_random_overwrites_neither_read_nor_write_a_page() {
         "{read} read, {} written",
         pages.len()
     );
-    disk.restart();
-    disk.verify();
+    disk.restart_and_verify();
     assert_eq!(disk.cluster.check_exports(0), 1);
 }
 
@@ -235,8 +239,7 @@ fn collection_reads_a_page_for_few_of_the_blocks_that_it_looks_at() {
     let [pages, moved]: [u64; 2] = [0, 1].map(|kind| after[kind] - before[kind]);
     eprintln!("20,000 writes: {moved} blocks moved, {pages} pages read");
     assert!(moved > 10_000 && pages < (20_000 + moved) / 4);
-    disk.restart();
-    disk.verify();
+    disk.restart_and_verify();
     assert_eq!(disk.cluster.check_exports(0), 1);
 }
 
@@ -276,8 +279,7 @@ fn the_directory_stays_short_and_its_segments_are_freed() {
         (9..=13).contains(&generations_max) && index_max <= 2,
         "{generations_max}, {index_max}"
     );
-    disk.restart();
-    disk.verify();
+    disk.restart_and_verify();
 }
 
 #[test]
@@ -339,8 +341,7 @@ fn crash_during_the_first_directory(stored: impl Fn(u64) -> Disk) {
             });
         }
         let is_done: bool = disk.cluster.space.checkpoints > done;
-        disk.restart();
-        disk.verify();
+        disk.restart_and_verify();
         if is_done {
             return assert!(writes >= 4 && disk.directory().is_some(), "{writes}");
         }
@@ -373,8 +374,7 @@ fn a_start_reads_few_headers_and_survives_the_lost_write_of_an_anchor() {
     disk.cluster.run(Duration::from_millis(200));
     assert!(disk.cluster.last_table(0).unwrap().next_sequence > old);
     disk.overwrite(10);
-    disk.restart();
-    disk.verify();
+    disk.restart_and_verify();
 }
 
 #[test]
@@ -390,8 +390,7 @@ fn a_corrupt_chunk_of_the_directory_is_reported_by_an_export_and_replaced_by_a_s
     disk.cluster.execute(0, commands::scrub(Some(1 << 30)));
     disk.cluster.run(Duration::from_secs(2));
     assert_eq!(doubts(&disk), [""; 0]);
-    disk.restart();
-    disk.verify();
+    disk.restart_and_verify();
 }
 
 #[test]
@@ -415,9 +414,7 @@ fn scrubbing_and_a_status_request_walk_a_map_in_steps() {
     let (spec, offset, length): (GroupSpec, u64, u64) = (cluster.spec(GroupId(3), 1 << 23, 1), 0, BLOCK_BYTES << 23);
     cluster.create(&spec);
     let device: DeviceId = cluster.open(0, &spec);
-    cluster
-        .call(0, device, ops::write_zeroes(offset, length, true))
-        .unwrap();
+    cluster.perform(0, device, ops::write_zeroes(offset, length, true));
     cluster.run(Duration::from_secs(2));
     let read_before: u64 = cluster.space_of(0).map_pages_read;
     cluster.call(0, device, ops::status(offset, length, 1)).unwrap();
@@ -425,9 +422,7 @@ fn scrubbing_and_a_status_request_walk_a_map_in_steps() {
     cluster.demand(0, commands::scrub(Some(1 << 30)));
     let is_bloated = |cluster: &Cluster| cluster.nodes[0].block_map(spec.group).leaves_bytes() as u64 > 2 * LITTLE;
     assert!(!cluster.run_until(Duration::from_secs(15), is_bloated));
-    assert!(
-        matches!(cluster.command(0, Command::ScrubStatus), Ok(CommandReply::Scrub(status)) if status.last.is_some())
-    );
+    assert!(scrub_status(cluster, 0).last.is_some());
 }
 
 #[test]
@@ -439,6 +434,5 @@ fn a_lower_limit_evicts_leaves_from_a_running_core() {
     disk.overwrite(300);
     disk.checkpoint();
     assert!(disk.cluster.space_of(0).map_bytes <= LITTLE);
-    disk.restart();
-    disk.verify();
+    disk.restart_and_verify();
 }

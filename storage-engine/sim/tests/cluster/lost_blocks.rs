@@ -5,20 +5,22 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::BlockOp;
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::Core;
 use cairn_core::event::{
-    Command, CommandReply, DamageCounts, DeviceId, Effect, Event, GroupSpec, HistoryStep, Member, MemberChange,
-    ScrubReport, ScrubRequest, ScrubStatus,
+    Command, DamageCounts, DeviceId, Effect, Event, GroupSpec, HistoryStep, Member, MemberChange, ScrubReport,
+    ScrubRequest, ScrubStatus,
 };
 use cairn_core::time::Timestamp;
 use cairn_format::peer::{PeerMessage, WindowGrant};
 use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, disk_id, ops};
 
-use crate::common::{VOLUME, read_blocks, with_device, write_blocks};
+use crate::common::{VOLUME, read_blocks, scrub_status, with_device, write_blocks};
 use crate::members::newcomer;
+
+pub const FAST: Option<u64> = Some(1 << 30);
+pub const SURFACE_SCAN: ScrubRequest = ScrubRequest::BeginSurface { bytes_per_s: FAST };
 
 pub fn write(cluster: &mut Cluster, device: DeviceId, blocks: Range<u64>) {
     cluster.perform(0, device, write_blocks(blocks.start, blocks.end - blocks.start, 5));
@@ -30,10 +32,8 @@ pub fn rot(cluster: &mut Cluster, nodes: Range<usize>, lba: u64) {
 }
 
 pub fn scrub(cluster: &mut Cluster, node: usize) -> DamageCounts {
-    let bytes_per_s: Option<u64> = Some(1 << 30);
-    run_pass(cluster, node, ScrubRequest::Begin { bytes_per_s })
-        .unwrap()
-        .damage
+    let report: Option<ScrubReport> = run_pass(cluster, node, ScrubRequest::Begin { bytes_per_s: FAST });
+    report.unwrap().damage
 }
 
 /// Returns the report of the last whole pass.
@@ -41,11 +41,9 @@ pub fn run_pass(cluster: &mut Cluster, node: usize, request: ScrubRequest) -> Op
     cluster.demand(node, Command::Scrub(request));
     for _ in 0..3000 {
         cluster.run(Duration::from_millis(100));
-        if let Ok(CommandReply::Scrub(ScrubStatus {
-            running: None, last, ..
-        })) = cluster.command(node, Command::ScrubStatus)
-        {
-            return last.map(|(report, _)| report);
+        let status: ScrubStatus = scrub_status(cluster, node);
+        if status.running.is_none() {
+            return status.last.map(|(report, _)| report);
         }
     }
     panic!("the scrub does not end");
@@ -65,6 +63,12 @@ pub fn sole_replica() -> (Cluster, GroupSpec, DeviceId) {
 /// Where the first node has a block, in bytes.
 pub fn place(cluster: &Cluster, lba: u64) -> u64 {
     cluster.nodes[0].place_of(VOLUME, lba)
+}
+
+/// Makes the sector under a block unreadable on the first node.
+pub fn spoil(cluster: &mut Cluster, lba: u64) {
+    let place: u64 = place(cluster, lba);
+    cluster.nodes[0].disk.spoil(place);
 }
 
 pub fn is_readable(cluster: &mut Cluster, device: DeviceId, lba: u64) -> bool {
@@ -99,8 +103,8 @@ fn a_requested_scrub_reads_what_the_periodic_one_has_passed() {
     firsts().for_each(|first| write(&mut cluster, device, first..first + 250));
     let is_under_way = |_| {
         cluster.run(Duration::from_millis(100));
-        let status = cluster.command(0, Command::ScrubStatus);
-        matches!(status, Ok(CommandReply::Scrub(ScrubStatus { running: Some(pass), .. })) if pass.blocks > 250)
+        let running = scrub_status(&mut cluster, 0).running;
+        running.is_some_and(|pass| pass.blocks > 250)
     };
     assert!((0..6000).any(is_under_way));
     firsts().for_each(|lba| rot(&mut cluster, 0..1, lba));
@@ -229,17 +233,11 @@ fn a_bad_sector_in_the_last_free_segments_does_not_fail_the_disk_and_is_cleared_
     let firsts = || (0..BLOCKS).step_by(256);
     firsts().for_each(|first| write(&mut cluster, device, first..first + 256));
     // Collection waits for these blocks, so the overwrites use up the free segments.
-    firsts().for_each(|first| {
-        let place: u64 = place(&cluster, first + 255);
-        cluster.nodes[0].disk.spoil(place);
-    });
+    firsts().for_each(|first| spoil(&mut cluster, first + 255));
     let mut parts = (0..6).flat_map(|part| firsts().map(move |first| first + part % 3 * 85));
     let has_stalled: bool = parts.any(|first| {
-        let (offset, data): (u64, Bytes) = (first * BLOCK_BYTES, vec![6; 85 << 12].into());
-        let timeout: Duration = Duration::from_secs(2);
-        cluster
-            .call_within(0, device, BlockOp::Write { offset, data }, timeout)
-            .is_none()
+        let reply = cluster.call_within(0, device, write_blocks(first, 85, 6), Duration::from_secs(2));
+        reply.is_none()
     });
     assert!(has_stalled);
     let geometry = cluster.nodes[0].config.geometry;
@@ -255,8 +253,7 @@ fn a_bad_sector_in_the_last_free_segments_does_not_fail_the_disk_and_is_cleared_
     // A checkpoint may free a segment meanwhile, for which a bad one is exchanged.
     assert!([lost, lost + 1].contains(&damage.unrepairable), "{damage:?}");
     assert_eq!(cluster.nodes[0].is_startable, Some(true));
-    let bytes_per_s: Option<u64> = Some(1 << 30);
-    run_pass(&mut cluster, 0, ScrubRequest::BeginSurface { bytes_per_s });
+    run_pass(&mut cluster, 0, SURFACE_SCAN);
     cluster.perform(0, device, ops::trim(0, BLOCKS * BLOCK_BYTES));
     cluster.run(Duration::from_secs(20));
     let is_bad = |segment: &u32| {

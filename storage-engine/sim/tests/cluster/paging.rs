@@ -169,14 +169,9 @@ fn lose_a_part_of_the_map(lose: impl Fn(&mut SimDisk, u64), what: &str) {
         "{failure}"
     );
     cluster.run(Duration::from_secs(10));
-    assert_eq!(
-        cluster.command(0, Command::Inspect),
-        Ok(CommandReply::Groups(Vec::new()))
-    );
+    let no_groups = Ok(CommandReply::Groups(Vec::new()));
+    assert_eq!(cluster.command(0, Command::Inspect), no_groups);
     cluster.restart(0);
-    assert_eq!(
-        cluster.command(0, Command::Inspect),
-        Ok(CommandReply::Groups(Vec::new()))
-    );
+    assert_eq!(cluster.command(0, Command::Inspect), no_groups);
     assert_eq!(cluster.space_of(0).live_blocks, 0);
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::config::ScrubSettings;
-use cairn_core::event::{Command, CommandReply, DamageCounts, ScrubReport, ScrubRequest, ScrubStatus};
+use cairn_core::event::{Command, DamageCounts, ScrubReport, ScrubRequest};
 use cairn_sim::cluster::{Cluster, Setup, commands};
 
-use crate::common::write_blocks;
+use crate::common::{scrub_status, write_blocks};
 
 const SIZES: [u64; 3] = [600, 3000, 40];
 /// In all volumes together.
@@ -53,26 +53,16 @@ fn begin(cluster: &mut Cluster, node: usize, bytes_per_s: u64) {
     cluster.execute(node, commands::scrub(Some(bytes_per_s)));
 }
 
-fn status(cluster: &mut Cluster, node: usize) -> ScrubStatus {
-    match cluster.command(node, Command::ScrubStatus) {
-        Ok(CommandReply::Scrub(status)) => status,
-        other => panic!("{other:?}"),
-    }
-}
-
 /// Waits until no pass goes on, and tells of the last.
 fn finished(cluster: &mut Cluster, node: usize) -> ScrubReport {
     for _ in 0..600 {
-        let ScrubStatus {
-            running: None, last, ..
-        } = status(cluster, node)
-        else {
-            cluster.run(Duration::from_millis(100));
-            continue;
-        };
-        return last.expect("no pass has ended").0;
+        let status = scrub_status(cluster, node);
+        if status.running.is_none() {
+            return status.last.expect("no pass has ended").0;
+        }
+        cluster.run(Duration::from_millis(100));
     }
-    panic!("the pass does not end: {:?}", status(cluster, node));
+    panic!("the pass does not end: {:?}", scrub_status(cluster, node));
 }
 
 #[test]
@@ -143,7 +133,7 @@ fn a_pass_waits_for_a_peer_that_is_away() {
     begin(&mut cluster, 0, 1 << 30);
     cluster.run(Duration::from_secs(5));
     assert!(
-        status(&mut cluster, 0).running.is_some(),
+        scrub_status(&mut cluster, 0).running.is_some(),
         "somebody may come back who has it"
     );
     cluster.start(1);
@@ -159,10 +149,10 @@ fn passes_begin_automatically_and_can_be_stopped() {
         every,
     });
     cluster.run(Duration::from_secs(20));
-    let first = status(&mut cluster, 0);
+    let first = scrub_status(&mut cluster, 0);
     assert!(first.running.is_some(), "{first:?}");
     cluster.execute(0, Command::Scrub(ScrubRequest::Stop));
-    let stopped = status(&mut cluster, 0);
+    let stopped = scrub_status(&mut cluster, 0);
     assert_eq!((stopped.running, stopped.last), (None, None));
     assert!(
         stopped
@@ -170,7 +160,7 @@ fn passes_begin_automatically_and_can_be_stopped() {
             .is_some_and(|next| next > Duration::ZERO && next < every)
     );
     cluster.run(every);
-    let again = status(&mut cluster, 0);
+    let again = scrub_status(&mut cluster, 0);
     assert!(again.running.is_some() || again.last.is_some(), "{again:?}");
     // What was being read for the first one is nobody's: the next one is whole.
     begin(&mut cluster, 0, 1 << 30);
@@ -186,7 +176,7 @@ fn a_volume_that_goes_takes_nothing_of_the_pass_with_it() {
     begin(&mut cluster, 0, 1 << 30);
     // In the middle of a repair that cannot end.
     cluster.run(Duration::from_secs(2));
-    assert!(status(&mut cluster, 0).running.is_some());
+    assert!(scrub_status(&mut cluster, 0).running.is_some());
     cluster.execute(0, Command::DropGroup(volume(1)));
     let report = finished(&mut cluster, 0);
     assert!(report.blocks < WRITTEN, "{report:?}");

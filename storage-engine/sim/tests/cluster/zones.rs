@@ -108,14 +108,24 @@ impl Aged {
         self.device = self.cluster.open(0, &self.spec);
     }
 
+    /// The first block of a segment, if it can be read.
+    fn header_of(&self, segment: u32) -> Option<Bytes> {
+        let node = &self.cluster.nodes[0];
+        node.disk.read(node.config.geometry.segment_offset(segment), 4096).ok()
+    }
+
+    /// The first segment whose discard is under way.
+    fn discarding(&self) -> Option<u32> {
+        let node = &self.cluster.nodes[0];
+        let geometry: Geometry = node.config.geometry;
+        (0..geometry.segment_count).find(|segment| node.disk.is_writing(geometry.segment_end(*segment) - 1))
+    }
+
     /// The segment in which the log ends.
     fn log_segment(&self) -> u32 {
         let geometry: Geometry = self.cluster.nodes[0].config.geometry;
         let headers = (0..geometry.segment_count).filter_map(|segment| {
-            let block: Bytes = self.cluster.nodes[0]
-                .disk
-                .read(geometry.segment_offset(segment), 4096)
-                .ok()?;
+            let block: Bytes = self.header_of(segment)?;
             SegmentHeader::decode(&block)
                 .ok()
                 .filter(|header| header.head == HeadKind::Hot)
@@ -128,6 +138,13 @@ impl Aged {
             self.cluster
                 .assert_filled(0, self.device, slot * SLOT_BYTES, SLOT_BYTES as u32, *value);
         }
+    }
+}
+
+fn with_discards() -> SpaceSettings {
+    SpaceSettings {
+        discards: true,
+        ..SpaceSettings::default()
     }
 }
 
@@ -209,16 +226,11 @@ fn a_burst_of_writes_uses_the_spare_segments() {
 
 #[test]
 fn freed_segments_are_discarded_but_for_their_headers_and_either_anchor_is_still_enough() {
-    let discards: SpaceSettings = SpaceSettings {
-        discards: true,
-        ..SpaceSettings::default()
-    };
-    let mut aged: Aged = Aged::new(64, discards);
+    let mut aged: Aged = Aged::new(64, with_discards());
     for anchor in ANCHOR_OFFSETS {
         aged.overwrite(aged.filled / 4);
         let (before, length): (u64, u64) = (aged.cluster.nodes[0].disk.bytes_discarded, aged.filled * SLOT_BYTES);
-        aged.cluster
-            .perform(0, aged.device, BlockOp::Trim { offset: 0, length });
+        aged.cluster.perform(0, aged.device, ops::trim(0, length));
         aged.values.fill(0);
         // A restart interrupts them.
         aged.cluster.run_until(Duration::from_secs(30), |cluster| {
@@ -235,31 +247,20 @@ fn freed_segments_are_discarded_but_for_their_headers_and_either_anchor_is_still
     }
     let geometry: Geometry = aged.cluster.nodes[0].config.geometry;
     for segment in 0..geometry.segment_count {
-        let header: Bytes = aged.cluster.nodes[0]
-            .disk
-            .read(geometry.segment_offset(segment), 4096)
-            .unwrap();
+        let header: Bytes = aged.header_of(segment).unwrap();
         assert!(SegmentHeader::decode(&header).is_ok(), "segment {segment}");
     }
 }
 
 #[test]
 fn discards_that_block_the_device_for_seconds_still_leave_clients_most_of_its_time() {
-    let discards: SpaceSettings = SpaceSettings {
-        discards: true,
-        ..SpaceSettings::default()
-    };
-    let mut aged: Aged = Aged::new(64, discards);
+    let mut aged: Aged = Aged::new(64, with_discards());
     aged.cluster.setup.discard_latency = (8000 * MILLISECOND, 8000 * MILLISECOND);
-    let (offset, length): (u64, u64) = (SLOT_BYTES, aged.filled * SLOT_BYTES);
-    aged.cluster
-        .call(0, aged.device, BlockOp::Trim { offset, length })
-        .unwrap();
-    let geometry: Geometry = aged.cluster.nodes[0].config.geometry;
+    let length: u64 = aged.filled * SLOT_BYTES;
+    aged.cluster.perform(0, aged.device, ops::trim(SLOT_BYTES, length));
     let (mut blocked, samples): (u32, u32) = (0, 3000);
     for _ in 0..samples {
-        let is_discarded = |segment: u32| aged.cluster.nodes[0].disk.is_writing(geometry.segment_end(segment) - 1);
-        if (0..geometry.segment_count).any(is_discarded) {
+        if aged.discarding().is_some() {
             blocked += 1;
         } else {
             aged.cluster.read(0, aged.device, 0, 4096);
@@ -274,31 +275,18 @@ fn discards_that_block_the_device_for_seconds_still_leave_clients_most_of_its_ti
 fn the_log_passes_over_a_hung_discard_and_a_start_still_notices_a_lost_header_write_behind_it() {
     // With so long a log, nothing else causes a checkpoint.
     let discards: SpaceSettings = SpaceSettings {
-        discards: true,
         window_segments_max: Some(96),
-        ..SpaceSettings::default()
+        ..with_discards()
     };
     let mut aged: Aged = Aged::new(96, discards);
     let geometry: Geometry = aged.cluster.nodes[0].config.geometry;
     let (hour, length): (u64, u64) = (3_600_000 * MILLISECOND, aged.filled * SLOT_BYTES);
     aged.cluster.setup.discard_latency = (1000 * hour, 1000 * hour);
-    aged.cluster
-        .call(0, aged.device, BlockOp::Trim { offset: 0, length })
-        .unwrap();
+    aged.cluster.perform(0, aged.device, ops::trim(0, length));
     aged.cluster.run(Duration::from_secs(30));
-    let is_hung = |segment: &u32| {
-        aged.cluster.nodes[0]
-            .disk
-            .is_writing(geometry.segment_end(*segment) - 1)
-    };
-    let hung: u32 = (0..geometry.segment_count).find(is_hung).unwrap();
+    let hung: u32 = aged.discarding().unwrap();
     let ahead = |aged: &Aged| (hung + geometry.segment_count - aged.log_segment()) % geometry.segment_count;
-    let header_of = |segment: u32| {
-        aged.cluster.nodes[0]
-            .disk
-            .read(geometry.segment_offset(segment), 4096)
-            .unwrap()
-    };
+    let header_of = |segment: u32| aged.header_of(segment).unwrap();
     let old_headers: Vec<Bytes> = (0..geometry.segment_count).map(header_of).collect();
     let mut before: u32 = ahead(&aged);
     while ahead(&aged) <= before {
