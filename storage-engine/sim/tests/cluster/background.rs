@@ -8,7 +8,7 @@ use cairn_api::ids::SnapshotId;
 use cairn_core::event::{DeviceId, GroupSpec};
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, ops, read_bytes};
 
-use crate::common::VOLUME;
+use crate::common::{VOLUME, with_device};
 
 const MIB: u64 = 1 << 20;
 const VOLUME_BYTES: u64 = 16 * MIB;
@@ -119,9 +119,8 @@ impl Scene {
     }
 
     fn of(setup: Setup, replicas: usize) -> Self {
-        let mut cluster: Cluster = Cluster::new(setup.with_nodes(4).with_disk_rate(200 * MIB));
-        let spec = cluster.create_group_on(VOLUME, VOLUME_BYTES / 4096, &[0, 1, 2][..replicas]);
-        let device: DeviceId = cluster.open(0, &spec);
+        let setup: Setup = setup.with_nodes(4).with_disk_rate(200 * MIB);
+        let (mut cluster, spec, device) = with_device(setup, VOLUME_BYTES / 4096, replicas);
         for number in 0..VOLUME_BYTES / PIECE {
             cluster.write(0, device, number * PIECE, vec![number as u8; PIECE as usize]);
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_sim::cluster::{Cluster, SECOND, Setup};
 
-use crate::common::{VOLUME, leader_and_follower, with_load};
+use crate::common::{VOLUME, leader_and_follower, under_load, with_load};
 
 fn setup(seed: u64) -> Setup {
     let mut setup = Setup::new(seed).with_disks(512);
@@ -80,9 +80,7 @@ fn a_leader_that_was_restarted_serves_old_entries_too() {
             cluster.await_recovery();
             cluster.start(node);
         };
-        let (mut cluster, mut load) = with_load(setup(seed), 2000, 3);
-        load.open(&mut cluster, 0);
-        load.run(&mut cluster, SECOND);
+        let (mut cluster, mut load) = under_load(setup(seed), 2000, 3, 0, SECOND);
         cluster.crash(2);
         load.run(&mut cluster, 4 * SECOND);
         restart_others(&mut cluster, 2);

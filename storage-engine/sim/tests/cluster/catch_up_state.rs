@@ -11,17 +11,23 @@ use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, member, 
 use cairn_sim::workload::Workload;
 
 use super::members::Scene;
-use crate::common::{VOLUME, leader_and_follower, with_device, with_volume};
+use crate::common::{VOLUME, leader_and_follower, with_device, with_load};
 
 fn setup(seed: u64) -> Setup {
     // A second of the workload writes many times as much.
     Setup::new(seed).with_disks(512).with_short_log()
 }
 
+/// States are sent at so many MiB a second.
+fn limited(seed: u64, mib_per_s: u64) -> Setup {
+    let mut setup = setup(seed);
+    setup.limits.catch_up_rate = mib_per_s << 20;
+    setup
+}
+
 struct Stage {
     cluster: Cluster,
     load: Workload,
-    spec: cairn_core::event::GroupSpec,
     leader: usize,
     follower: usize,
 }
@@ -29,9 +35,7 @@ struct Stage {
 impl Stage {
     /// A volume of three replicas under load, and one of its followers, on whose node is no client.
     fn new(setup: Setup, blocks: u64) -> Self {
-        let seed = setup.seed;
-        let (mut cluster, spec) = with_volume(setup, blocks, 3);
-        let mut load = Workload::new(spec.clone(), seed);
+        let (mut cluster, mut load) = with_load(setup, blocks, 3);
         load.mix.write = 50;
         load.mix.trim = 10;
         load.mix.zero = 5;
@@ -41,7 +45,6 @@ impl Stage {
         Self {
             cluster,
             load,
-            spec,
             leader,
             follower,
         }
@@ -59,8 +62,9 @@ impl Stage {
         );
     }
 
-    /// The load goes on until the follower receives a state.
-    fn await_receiving(&mut self) {
+    /// The follower starts, and the load goes on until it receives a state.
+    fn bring_back(&mut self) {
+        self.cluster.start(self.follower);
         for _ in 0..2000 {
             self.load.run(&mut self.cluster, 5 * MILLISECOND);
             if self.cluster.status(self.follower, VOLUME).catch_up.is_some() {
@@ -89,26 +93,16 @@ impl Stage {
     fn verify(mut self) {
         self.load.drop_crashed(&self.cluster);
         self.load.ensure_client(&mut self.cluster, 0);
-        self.load.drain(&mut self.cluster, 30 * SECOND);
-        self.load.verify_all(&mut self.cluster, 0);
-        let spec = self.spec.clone();
-        self.cluster.quiesce(&spec);
+        self.load.drain_and_verify(&mut self.cluster, 30 * SECOND);
         for number in 0..3 {
             self.cluster.check_applied_is_durable(number, VOLUME);
         }
         // It stays so after a restart of all.
-        for number in 0..3 {
-            self.cluster.crash(number);
-        }
-        (0..3).for_each(|number| self.cluster.start(number));
-        self.cluster.await_recovery();
+        self.cluster.restart_together(0..3);
         self.load.drop_crashed(&self.cluster);
-        let client = self.follower;
-        self.load.open(&mut self.cluster, client);
+        self.load.open(&mut self.cluster, self.follower);
         self.load.run(&mut self.cluster, 2 * SECOND);
-        self.load.drain(&mut self.cluster, 30 * SECOND);
-        self.load.verify_all(&mut self.cluster, 0);
-        self.cluster.quiesce(&spec);
+        self.load.drain_and_verify(&mut self.cluster, 30 * SECOND);
     }
 }
 
@@ -117,8 +111,7 @@ fn a_follower_that_was_away_longer_than_the_log() {
     for seed in 700..704 {
         let mut stage = Stage::new(setup(seed), 2000);
         stage.leave_behind();
-        stage.cluster.start(stage.follower);
-        stage.await_receiving();
+        stage.bring_back();
         stage.await_caught_up();
         stage.verify();
     }
@@ -128,8 +121,7 @@ fn a_follower_that_was_away_longer_than_the_log() {
 fn the_mark_is_dropped_when_nobody_needs_it() {
     let mut stage = Stage::new(setup(705), 2000);
     stage.leave_behind();
-    stage.cluster.start(stage.follower);
-    stage.await_receiving();
+    stage.bring_back();
     let leader = stage.cluster.leader(VOLUME).unwrap();
     assert!(stage.cluster.status(leader, VOLUME).mark.is_some());
     stage.await_caught_up();
@@ -173,9 +165,7 @@ fn only_what_changed_is_sent() {
 #[test]
 fn snapshots_are_part_of_the_state() {
     for seed in 740..743 {
-        let mut setup = setup(seed);
-        setup.limits.catch_up_rate = 2 << 20;
-        let mut stage = Stage::new(setup, 2000);
+        let mut stage = Stage::new(limited(seed, 2), 2000);
         let leader = stage.leader;
         let ask = |stage: &mut Stage, command: Command| {
             stage.cluster.demand(leader, command);
@@ -188,8 +178,7 @@ fn snapshots_are_part_of_the_state() {
         stage.leave_behind();
         (4..6).for_each(|id| ask(&mut stage, create(id)));
         ask(&mut stage, delete(3));
-        stage.cluster.start(stage.follower);
-        stage.await_receiving();
+        stage.bring_back();
         ask(&mut stage, delete(2));
         ask(&mut stage, create(6));
         ask(&mut stage, delete(5));
@@ -204,9 +193,7 @@ fn snapshots_are_part_of_the_state() {
 /// The leader merges the snapshot away while it sends the state, and the follower is cut off before it hears of the deletion.
 #[test]
 fn a_snapshot_that_was_deleted_during_the_transfer_is_never_read_incomplete() {
-    let mut setup: Setup = setup(744);
-    setup.limits.catch_up_rate = 2 << 20;
-    let mut stage: Stage = Stage::new(setup, 2000);
+    let mut stage: Stage = Stage::new(limited(744, 2), 2000);
     let (group, snapshot, leader, follower) = (VOLUME, SnapshotId(1), stage.leader, stage.follower);
     stage.leave_behind();
     stage
@@ -215,10 +202,9 @@ fn a_snapshot_that_was_deleted_during_the_transfer_is_never_read_incomplete() {
     stage.load.run(&mut stage.cluster, 3 * SECOND);
     stage.load.drain(&mut stage.cluster, 10 * SECOND);
     let (offset, length): (u64, u32) = (1700 * 4096, 1 << 20);
-    let device: DeviceId = stage.cluster.open_as(leader, &stage.spec, 2000, Some(snapshot));
+    let device: DeviceId = stage.cluster.open_as(leader, &stage.load.spec, 2000, Some(snapshot));
     let whole: Bytes = stage.cluster.read(leader, device, offset, length);
-    stage.cluster.start(follower);
-    stage.await_receiving();
+    stage.bring_back();
     let cluster: &mut Cluster = &mut stage.cluster;
     cluster.demand(leader, Command::DeleteSnapshot { group, snapshot });
     let has_it = |cluster: &Cluster| {
@@ -228,8 +214,8 @@ fn a_snapshot_that_was_deleted_during_the_transfer_is_never_read_incomplete() {
     assert!(cluster.run_until(Duration::from_secs(30), has_it));
     cluster.isolate(follower);
     let devices: [DeviceId; 2] = [
-        cluster.open_in_background(follower, &stage.spec, 2000, snapshot),
-        cluster.open_as(follower, &stage.spec, 2000, Some(snapshot)),
+        cluster.open_in_background(follower, &stage.load.spec, 2000, snapshot),
+        cluster.open_as(follower, &stage.load.spec, 2000, Some(snapshot)),
     ];
     for device in devices {
         let tag = cluster.submit(follower, device, BlockOp::Read { offset, length });
@@ -245,7 +231,7 @@ fn a_thousand_snapshots_of_one_block_are_part_of_the_state() {
     let mut stage = Stage::new(setup(745), 2000);
     stage.load.drain(&mut stage.cluster, 10 * SECOND);
     stage.cluster.crash(stage.follower);
-    let spec = stage.spec.clone();
+    let spec = stage.load.spec.clone();
     let (leader, cluster) = (stage.leader, &mut stage.cluster);
     let device = cluster.open(leader, &spec);
     let write = |cluster: &mut Cluster, number: u64| {
@@ -304,8 +290,7 @@ fn a_slow_disk_while_a_state_is_installed() {
     for seed in 760..763 {
         let mut stage = Stage::new(setup(seed), 2000);
         stage.leave_behind();
-        stage.cluster.start(stage.follower);
-        stage.await_receiving();
+        stage.bring_back();
         let behind = stage.cluster.status(stage.follower, VOLUME).applied;
         let latency = Some((1900 * MILLISECOND, 1900 * MILLISECOND));
         stage.cluster.nodes[stage.follower].write_latency = latency;
@@ -332,12 +317,9 @@ fn a_slow_disk_while_a_state_is_installed() {
 #[test]
 fn the_leader_dies_in_the_middle() {
     for seed in 710..714 {
-        let mut setup = setup(seed);
-        setup.limits.catch_up_rate = 4 << 20;
-        let mut stage = Stage::new(setup, 4000);
+        let mut stage = Stage::new(limited(seed, 4), 4000);
         stage.leave_behind();
-        stage.cluster.start(stage.follower);
-        stage.await_receiving();
+        stage.bring_back();
         stage.load.run(&mut stage.cluster, 300 * MILLISECOND);
         stage.cluster.crash(stage.leader);
         stage.load.drop_crashed(&stage.cluster);
@@ -352,13 +334,10 @@ fn the_leader_dies_in_the_middle() {
 #[test]
 fn the_receiver_crashes_in_the_middle() {
     for seed in 720..724 {
-        let mut setup = setup(seed);
-        setup.limits.catch_up_rate = 4 << 20;
-        let mut stage = Stage::new(setup, 4000);
+        let mut stage = Stage::new(limited(seed, 4), 4000);
         stage.leave_behind();
         for pause in [10, 100, 300, 700] {
-            stage.cluster.start(stage.follower);
-            stage.await_receiving();
+            stage.bring_back();
             stage.load.run(&mut stage.cluster, pause * MILLISECOND);
             stage.cluster.crash(stage.follower);
             stage.load.run(&mut stage.cluster, 500 * MILLISECOND);

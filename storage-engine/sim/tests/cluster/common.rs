@@ -35,6 +35,14 @@ pub fn with_load(setup: Setup, blocks: u64, replicas: usize) -> (Cluster, Worklo
     (cluster, load)
 }
 
+/// As [`with_load`], after a client on `node` has worked for `nanos`.
+pub fn under_load(setup: Setup, blocks: u64, replicas: usize, node: usize, nanos: u64) -> (Cluster, Workload) {
+    let (mut cluster, mut load) = with_load(setup, blocks, replicas);
+    load.open(&mut cluster, node);
+    load.run(&mut cluster, nanos);
+    (cluster, load)
+}
+
 /// The leader of [`VOLUME`], and a follower that is not on node 0, where the client is.
 pub fn leader_and_follower(cluster: &Cluster) -> (usize, usize) {
     let leader = cluster.leader(VOLUME).unwrap();

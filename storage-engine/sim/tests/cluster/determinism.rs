@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use cairn_sim::cluster::{MILLISECOND, SECOND, Setup};
 
-use crate::common::{VOLUME, with_load};
+use crate::common::{VOLUME, under_load};
 
 fn traced(seed: u64) -> (u64, u64) {
-    let (mut cluster, mut load) = with_load(Setup::new(seed), 500, 3);
-    load.open(&mut cluster, 1);
-    load.run(&mut cluster, 500 * MILLISECOND);
+    let (mut cluster, mut load) = under_load(Setup::new(seed), 500, 3, 1, 500 * MILLISECOND);
     let leader = cluster.leader(VOLUME).unwrap();
     cluster.crash(leader);
     load.drop_crashed(&cluster);

@@ -6,21 +6,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::ids::SnapshotId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{Command, DeviceId};
+use cairn_core::event::Command;
 use cairn_export::{Image, Region};
 use cairn_format::anchor::ANCHOR_OFFSETS;
 use cairn_format::chunk;
 use cairn_sim::cluster::{Cluster, Setup, checksums_of, commands};
 use cairn_sim::disk::SimDisk;
 
-use crate::common::{VOLUME, with_device, with_volume};
+use crate::common::{VOLUME, with_device};
 
 type Checksums = BTreeMap<u64, Option<u32>>;
 
 /// Writes blocks all over a volume, some of them twice, with two checkpoints in between.
 fn written(seed: u64) -> (Cluster, Checksums) {
-    let (mut cluster, spec) = with_volume(Setup::new(seed).with_small_disks(40), 4096, 3);
-    let (device, mut expected): (DeviceId, Checksums) = (cluster.open(0, &spec), Checksums::new());
+    let (mut cluster, _, device) = with_device(Setup::new(seed).with_small_disks(40), 4096, 3);
+    let mut expected: Checksums = Checksums::new();
     for write in 1..=60_u64 {
         let (lba, data): (u64, Bytes) = (write % 45 * 89, write.to_le_bytes().repeat(512).into());
         expected.insert(lba, Some(crc32c::crc32c(&data)));

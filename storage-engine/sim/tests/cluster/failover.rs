@@ -7,14 +7,12 @@ use cairn_api::ids::GroupId;
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
 use cairn_sim::workload::Workload;
 
-use crate::common::{VOLUME, leader_and_follower, with_load};
+use crate::common::{VOLUME, leader_and_follower, under_load};
 
 const BLOCKS: u64 = 800;
 
 fn loaded(seed: u64, gateway: usize) -> (Cluster, Workload) {
-    let (mut cluster, mut load) = with_load(Setup::new(seed), BLOCKS, 3);
-    load.open(&mut cluster, gateway);
-    load.run(&mut cluster, SECOND);
+    let (cluster, load) = under_load(Setup::new(seed), BLOCKS, 3, gateway, SECOND);
     assert!(
         load.history.acknowledged > 50,
         "only {} writes in a second",
@@ -172,9 +170,7 @@ fn volumes_that_share_disks_and_frames_crash_and_come_back_together() {
                     .for_each(|load| load.run(&mut cluster, 15 * MILLISECOND));
             }
             let victims = if round == 1 { 0..1 } else { 0..3 };
-            victims.clone().for_each(|node| cluster.crash(node));
-            victims.for_each(|node| cluster.start(node));
-            cluster.await_recovery();
+            cluster.restart_together(victims);
             for load in &mut loads {
                 load.drop_crashed(&cluster);
                 load.ensure_client(&mut cluster, round);

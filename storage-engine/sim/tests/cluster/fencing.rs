@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_api::block::{BlockError, BlockOp, BlockReply};
+use cairn_api::block::{BlockError, BlockReply};
 use cairn_api::client::ClientId;
 use cairn_api::holder::Holder;
 use cairn_core::event::{AttachmentChange, CommandError, CommandReply, DeviceId, GroupSpec};
@@ -10,14 +10,21 @@ use cairn_core::event::{AttachmentChange, CommandError, CommandReply, DeviceId, 
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, node_id, ops, read_bytes};
 use cairn_sim::workload::Workload;
 
-use crate::common::{VOLUME, with_volume, write_block};
+use crate::common::{VOLUME, with_device, with_volume, write_block};
 
 fn cluster(seed: u64) -> (Cluster, GroupSpec) {
     with_volume(Setup::new(seed), 256, 3)
 }
 
+/// A device on node 0 holds the volume, and has filled its first block with ones.
+fn held(seed: u64) -> (Cluster, GroupSpec, DeviceId) {
+    let (mut cluster, spec, device) = with_device(Setup::new(seed), 256, 3);
+    cluster.perform(0, device, write_block(0, 1));
+    (cluster, spec, device)
+}
+
 fn first_byte(cluster: &mut Cluster, node: usize, device: DeviceId, offset: u64) -> u8 {
-    read_bytes(cluster.call(node, device, BlockOp::Read { offset, length: 512 }))[0]
+    cluster.read(node, device, offset, 512)[0]
 }
 
 fn detach(cluster: &mut Cluster, node: usize, spec: &GroupSpec, force: bool) {
@@ -27,9 +34,7 @@ fn detach(cluster: &mut Cluster, node: usize, spec: &GroupSpec, force: bool) {
 
 #[test]
 fn a_live_holder_keeps_others_out_and_a_closed_one_does_not() {
-    let (mut cluster, spec) = cluster(300);
-    let first = cluster.open(0, &spec);
-    cluster.perform(0, first, write_block(0, 1));
+    let (mut cluster, spec, first) = held(300);
     let second = cluster.open(1, &spec);
     let reply = cluster.call(1, second, write_block(0, 2));
     assert!(matches!(reply, Err(BlockError::Busy { .. })), "{reply:?}");
@@ -49,9 +54,7 @@ fn a_live_holder_keeps_others_out_and_a_closed_one_does_not() {
 #[test]
 fn a_holder_that_was_forced_off_is_fenced() {
     for seed in 310..316 {
-        let (mut cluster, spec) = cluster(seed);
-        let old = cluster.open(0, &spec);
-        cluster.perform(0, old, write_block(0, 1));
+        let (mut cluster, spec, old) = held(seed);
         let before = cluster.status(0, VOLUME).epoch;
         detach(&mut cluster, 1, &spec, true);
         let new = cluster.open(1, &spec);
@@ -71,9 +74,7 @@ fn a_holder_that_was_forced_off_is_fenced() {
 
 #[test]
 fn forcing_is_needed_while_the_holder_lives() {
-    let (mut cluster, spec) = cluster(320);
-    let device = cluster.open(0, &spec);
-    cluster.perform(0, device, write_block(0, 1));
+    let (mut cluster, spec, device) = held(320);
     let reply = cluster.command(2, commands::detach(&spec, false));
     assert!(reply.is_err(), "{reply:?}");
     cluster.perform(0, device, write_block(0, 2));
@@ -175,9 +176,7 @@ fn writes_behind_a_detachment_in_the_log_are_refused_when_applied() {
     // Disks so slow that writes of the old epoch are proposed behind the detachment before the leader has applied it.
     let mut fenced = 0;
     for seed in 343..349 {
-        let (mut cluster, spec) = cluster(seed);
-        let old = cluster.open(0, &spec);
-        cluster.perform(0, old, write_block(0, 1));
+        let (mut cluster, spec, old) = held(seed);
         for node in &mut cluster.nodes {
             node.write_latency = Some((30 * MILLISECOND, 31 * MILLISECOND));
         }
@@ -245,9 +244,7 @@ fn an_unaligned_write_reads_its_edges_under_the_attachment() {
     // The second gateway's write of one sector waits for the attachment. Until it has it, the holder writes another
     // sector of the same block: that write must not be undone by edges that were read too early.
     for seed in 350..356 {
-        let (mut cluster, spec) = cluster(seed);
-        let holder = cluster.open(0, &spec);
-        cluster.perform(0, holder, write_block(0, 1));
+        let (mut cluster, spec, holder) = held(seed);
         let waiting = cluster.open(1, &spec);
         let sector = |offset: u64, byte: u8| ops::write(offset, vec![byte; 512]);
         let tag = cluster.submit(1, waiting, sector(512, 7));
@@ -318,9 +315,7 @@ fn is_fenced(reply: &Result<BlockReply, BlockError>) -> bool {
 #[test]
 fn whoever_comes_after_a_forced_detachment_is_not_fenced_with_the_one_before() {
     for (seed, through) in [(500, 0), (501, 1), (502, 2)] {
-        let (mut cluster, spec) = cluster(seed);
-        let old = cluster.open(0, &spec);
-        cluster.perform(0, old, write_block(0, 1));
+        let (mut cluster, spec, old) = held(seed);
         detach(&mut cluster, through, &spec, true);
         cluster.run(Duration::from_millis(5));
         let new = cluster.open(0, &spec);
@@ -347,9 +342,7 @@ fn whoever_comes_after_a_forced_detachment_is_not_fenced_with_the_one_before() {
 
 #[test]
 fn the_connections_of_one_client_share_what_was_detached() {
-    let (mut cluster, spec) = cluster(510);
-    let old = cluster.open(0, &spec);
-    cluster.perform(0, old, write_block(0, 1));
+    let (mut cluster, spec, old) = held(510);
     detach(&mut cluster, 0, &spec, true);
     let several: Vec<DeviceId> = (0..4).map(|_| cluster.open(0, &spec)).collect();
     for (block, device) in (0..).zip(&several) {
@@ -362,11 +355,11 @@ fn a_client_that_names_itself_is_followed_by_its_next_generation_only() {
     for seed in 520..526 {
         let (mut cluster, spec) = cluster(seed);
         let [first, second] = [1, 2].map(|generation| client("node-1", generation));
-        assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(first, false)).is_ok());
+        cluster.demand(0, commands::attach(&spec, AttachmentChange::take(first, false)));
         let old = connect(&mut cluster, 0, &spec, first).unwrap();
         cluster.perform(0, old, write_block(0, 1));
         // It reconnects, at another node, while its old connection still stands.
-        assert!(hand(&mut cluster, 1, &spec, AttachmentChange::resume(second, first)).is_ok());
+        cluster.demand(1, commands::attach(&spec, AttachmentChange::resume(second, first)));
         let new = connect(&mut cluster, 1, &spec, second).unwrap();
         cluster.perform(1, new, write_block(0, 2));
         assert!(is_fenced(&cluster.call(0, old, write_block(0, 3))));
@@ -387,7 +380,7 @@ fn a_client_that_names_itself_is_followed_by_its_next_generation_only() {
 fn a_named_client_that_was_detached_stays_out_even_when_nobody_has_the_volume() {
     let (mut cluster, spec) = cluster(530);
     let first = client("node-1", 1);
-    assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(first, false)).is_ok());
+    cluster.demand(0, commands::attach(&spec, AttachmentChange::take(first, false)));
     let old = connect(&mut cluster, 0, &spec, first).unwrap();
     cluster.perform(0, old, write_block(0, 1));
     let other = client("node-2", 9);
@@ -400,12 +393,12 @@ fn a_named_client_that_was_detached_stays_out_even_when_nobody_has_the_volume() 
     cluster.run(Duration::from_secs(20));
     assert!(connect(&mut cluster, 0, &spec, first).is_err());
     assert!(connect(&mut cluster, 1, &spec, first).is_err());
-    assert!(hand(&mut cluster, 2, &spec, AttachmentChange::take(other, false)).is_ok());
+    cluster.demand(2, commands::attach(&spec, AttachmentChange::take(other, false)));
     // Giving back what one does not have changes nothing.
     assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(first)).is_err());
     let device = connect(&mut cluster, 2, &spec, other).unwrap();
     cluster.perform(2, device, write_block(0, 3));
-    assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(other)).is_ok());
+    cluster.demand(0, commands::attach(&spec, AttachmentChange::give_back(other)));
     let leader = cluster.leader(VOLUME).unwrap();
     assert!(cluster.status(leader, VOLUME).holder.is_nobody());
 }
@@ -415,7 +408,7 @@ fn a_named_client_may_come_back_to_its_volume_after_its_connection_or_engine_die
     for seed in 540..546 {
         let (mut cluster, spec) = cluster(seed);
         let who = |generation: u64| client("node-1", generation);
-        assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(who(1), false)).is_ok());
+        cluster.demand(0, commands::attach(&spec, AttachmentChange::take(who(1), false)));
         let device = connect(&mut cluster, 0, &spec, who(1)).unwrap();
         cluster.perform(0, device, write_block(0, 1));
         cluster.close(0, device);
@@ -452,14 +445,14 @@ fn a_named_client_may_come_back_to_its_volume_after_its_connection_or_engine_die
 fn an_unnamed_client_does_not_write_beside_a_named_one() {
     let (mut cluster, spec) = cluster(550);
     let who = client("node-1", 1);
-    assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(who, false)).is_ok());
+    cluster.demand(0, commands::attach(&spec, AttachmentChange::take(who, false)));
     let named = connect(&mut cluster, 0, &spec, who).unwrap();
     let unnamed = cluster.open(0, &spec);
     assert!(is_fenced(&cluster.call(0, unnamed, write_block(0, 1))));
     cluster.perform(0, named, write_block(0, 2));
     assert_eq!(first_byte(&mut cluster, 0, unnamed, 0), 2);
     cluster.close(0, named);
-    assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(who)).is_ok());
+    cluster.demand(0, commands::attach(&spec, AttachmentChange::give_back(who)));
     cluster.perform(0, unnamed, write_block(0, 3));
 }
 
@@ -467,7 +460,7 @@ fn an_unnamed_client_does_not_write_beside_a_named_one() {
 fn a_named_client_that_is_not_connected_loses_its_volume_to_no_unnamed_write() {
     let (mut cluster, spec) = cluster(560);
     let who = client("node-1", 1);
-    assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(who, false)).is_ok());
+    cluster.demand(0, commands::attach(&spec, AttachmentChange::take(who, false)));
     cluster.run(Duration::from_secs(20));
     for node in [0, 1] {
         let unnamed = cluster.open(node, &spec);
@@ -480,17 +473,10 @@ fn a_named_client_that_is_not_connected_loses_its_volume_to_no_unnamed_write() {
 
     // A failover needs no force.
     cluster.run(Duration::from_secs(20));
-    assert!(
-        hand(
-            &mut cluster,
-            1,
-            &spec,
-            AttachmentChange::take(client("node-2", 1), false)
-        )
-        .is_ok()
-    );
+    let other = client("node-2", 1);
+    cluster.demand(1, commands::attach(&spec, AttachmentChange::take(other, false)));
     cluster.run(Duration::from_secs(20));
-    assert!(hand(&mut cluster, 2, &spec, AttachmentChange::detach(false)).is_ok());
+    cluster.demand(2, commands::attach(&spec, AttachmentChange::detach(false)));
     let unnamed = cluster.open(2, &spec);
     cluster.perform(2, unnamed, write_block(0, 3));
 }

@@ -248,10 +248,8 @@ fn a_replica_catches_up_though_both_states_do_not_fit() {
     for seed in 540..544 {
         let mut setup = Setup::new(seed).with_small_disks(128);
         setup.limits.log_kept_max = 40;
-        let mut cluster = Cluster::new(setup);
         let blocks = 60 << 8;
-        let spec = cluster.create_group(VOLUME, blocks, 3);
-        let device = cluster.open(0, &spec);
+        let (mut cluster, spec, device) = with_device(setup, blocks, 3);
         let writes = blocks / u64::from(LENGTH >> 12);
         let rewrite = |cluster: &mut Cluster, byte: u8| {
             for write in 0..writes {

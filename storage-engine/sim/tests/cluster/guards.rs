@@ -9,7 +9,7 @@ use cairn_core::event::{Command, CommandError, CommandReply, Role};
 
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands};
 
-use crate::common::{VOLUME, with_load};
+use crate::common::{VOLUME, with_load, with_volume};
 
 /// Entries are applied on a replica only when they are durable there. The leader's disk is so slow that the followers
 /// commit long before it: it must not acknowledge from memory, and what it applied must be there after a crash.
@@ -63,8 +63,7 @@ fn rejected_appends_neither_panic_nor_loop() {
 #[test]
 fn a_restarted_replica_does_not_vote_at_once() {
     for seed in 720..728 {
-        let mut cluster = Cluster::new(Setup::new(seed));
-        cluster.create_group(VOLUME, 64, 3);
+        let (mut cluster, _) = with_volume(Setup::new(seed), 64, 3);
         cluster.run(Duration::from_secs(3));
         let leader = cluster.leader(VOLUME).unwrap();
         let (voter, candidate) = ((leader + 1) % 3, (leader + 2) % 3);

@@ -9,7 +9,7 @@ use cairn_core::event::{Command, DeviceId};
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, SECOND, Setup, ops, read_bytes};
 
-use crate::common::{VOLUME, with_device, with_load, with_volume};
+use crate::common::{VOLUME, under_load, with_device, with_volume};
 
 const BLOCKS: u64 = 600;
 
@@ -99,9 +99,7 @@ fn a_volume_of_one_replica_works_and_survives_a_crash() {
 
 #[test]
 fn five_replicas_work() {
-    let (mut cluster, mut load) = with_load(Setup::new(12).with_nodes(5), BLOCKS, 5);
-    load.open(&mut cluster, 3);
-    load.run(&mut cluster, SECOND);
+    let (mut cluster, mut load) = under_load(Setup::new(12).with_nodes(5), BLOCKS, 5, 3, SECOND);
     cluster.crash(0);
     cluster.crash(1);
     load.run(&mut cluster, 3 * SECOND);

@@ -90,14 +90,18 @@ fn is_within_5_percent(found: u64, allowed: u64) -> bool {
     found.abs_diff(allowed) * 20 <= allowed
 }
 
+fn at_most_iops(iops: u64) -> VolumeLimits {
+    VolumeLimits {
+        iops: Some(iops),
+        ..VolumeLimits::default()
+    }
+}
+
 #[test]
 fn ten_seconds_of_requests_are_within_5_percent_of_what_is_allowed() {
     for (seed, iops) in [(1, 10), (2, 200), (3, 1500)] {
         let mut bench = Bench::new(seed);
-        bench.limit(VolumeLimits {
-            iops: Some(iops),
-            ..VolumeLimits::default()
-        });
+        bench.limit(at_most_iops(iops));
         // Unaligned requests, and those that are sent in two parts, count once.
         let (answered, _) = bench.run(10 * SECOND, 16, |number| if number % 50 == 0 { 1_200_000 } else { 700 });
         assert!(
@@ -132,16 +136,12 @@ fn ten_seconds_of_bytes_are_within_5_percent_of_what_is_allowed() {
 #[test]
 fn a_change_takes_effect_at_once_for_those_that_wait() {
     let mut bench = Bench::new(5);
-    let limits = |iops| VolumeLimits {
-        iops: Some(iops),
-        ..VolumeLimits::default()
-    };
-    bench.limit(limits(10));
+    bench.limit(at_most_iops(10));
     bench.run(2 * SECOND, 64, |_| 4096);
-    bench.limit(limits(1000));
+    bench.limit(at_most_iops(1000));
     let (answered, _) = bench.run(2 * SECOND, 64, |_| 4096);
     assert!(is_within_5_percent(answered, 2000 + 100 / 2), "{answered}");
-    bench.limit(limits(10));
+    bench.limit(at_most_iops(10));
     let (answered, _) = bench.run(2 * SECOND, 64, |_| 4096);
     assert!((18..=24).contains(&answered), "{answered}");
     bench.limit(VolumeLimits::default());
@@ -159,10 +159,7 @@ fn a_change_takes_effect_at_once_for_those_that_wait() {
 #[test]
 fn what_waits_goes_with_its_client() {
     let mut bench = Bench::new(6);
-    bench.limit(VolumeLimits {
-        iops: Some(10),
-        ..VolumeLimits::default()
-    });
+    bench.limit(at_most_iops(10));
     bench.run(SECOND, 64, |_| 4096);
     bench.cluster.close(1, bench.device);
     bench.cluster.run(Duration::from_secs(3));

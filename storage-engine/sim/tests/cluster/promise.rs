@@ -8,7 +8,7 @@ use cairn_core::event::Event;
 use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
 use cairn_sim::cluster::{Cluster, Notice, Setup, disk_id};
 
-use crate::common::VOLUME;
+use crate::common::{VOLUME, with_volume};
 
 const VOTER: usize = 1;
 const RIVAL: usize = 2;
@@ -53,8 +53,7 @@ fn has_lease(cluster: &Cluster) -> bool {
 
 /// The leader is cut off with its lease, and a late rejection of a pre-vote makes raft-rs forget it on the voter.
 fn with_forgotten_leader() -> (Cluster, Term) {
-    let mut cluster = Cluster::new(Setup::new(1));
-    cluster.create_group(VOLUME, 64, 3);
+    let (mut cluster, _) = with_volume(Setup::new(1), 64, 3);
     cluster.run(Duration::from_secs(2));
     assert_eq!(cluster.leader(VOLUME), Some(0));
     cluster.takes_notice = true;

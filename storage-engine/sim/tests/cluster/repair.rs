@@ -12,7 +12,7 @@ use cairn_history::content::{self, SECTOR};
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, read_bytes};
 
-use crate::common::{VOLUME, read_blocks, with_device, with_load, write_blocks};
+use crate::common::{VOLUME, read_blocks, under_load, with_device, with_load, write_blocks};
 
 const BLOCKS: u64 = 600;
 
@@ -201,10 +201,8 @@ fn a_write_back_waits_for_the_log_to_vouch_for_its_frame() {
 #[test]
 fn rot_and_bad_sectors_under_load_are_never_seen() {
     for seed in 620..626 {
-        let (mut cluster, mut load) = with_load(Setup::new(seed), BLOCKS, 3);
+        let (mut cluster, mut load) = under_load(Setup::new(seed), BLOCKS, 3, 0, SECOND);
         let mut rng = Rng::new(seed);
-        load.open(&mut cluster, 0);
-        load.run(&mut cluster, SECOND);
         for _ in 0..20 {
             // Never two replicas of the same block: each round is repaired by a reading of everything.
             let node = rng.pick(3);
@@ -239,10 +237,8 @@ fn spoil_some(cluster: &mut Cluster, node: usize, rng: &mut Rng) {
 #[test]
 fn power_cuts_in_the_middle_of_repairs_do_no_harm() {
     for seed in 630..642 {
-        let (mut cluster, mut load) = with_load(Setup::new(seed), BLOCKS, 3);
+        let (mut cluster, mut load) = under_load(Setup::new(seed), BLOCKS, 3, 0, SECOND);
         let mut rng = Rng::new(seed);
-        load.open(&mut cluster, 0);
-        load.run(&mut cluster, SECOND);
         load.drain(&mut cluster, 20 * SECOND);
         let Some(leader) = cluster.leader(VOLUME) else { continue };
         spoil_some(&mut cluster, leader, &mut rng);

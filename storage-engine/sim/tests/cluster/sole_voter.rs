@@ -27,8 +27,7 @@ fn change(cluster: &mut Cluster, group: GroupId, change: MemberChange) {
 /// A group with its only voter on the first node, and a learner.
 fn with_learner(seed: u64, group: GroupId, blocks: u64) -> (Cluster, GroupSpec, Member) {
     let mut cluster = Cluster::new(Setup::new(seed));
-    let (spec, learner) = (cluster.spec(group, blocks, 1), newcomer(2, LEARNER));
-    cluster.create(&spec);
+    let (spec, learner) = (cluster.create_group(group, blocks, 1), newcomer(2, LEARNER));
     cluster.make_replica(LEARNER, &spec, learner.replica).unwrap();
     change(&mut cluster, group, MemberChange::AddLearner(learner));
     cluster.run(Duration::from_secs(1));

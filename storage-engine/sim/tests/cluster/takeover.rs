@@ -13,7 +13,7 @@ use cairn_core::event::{AttachmentChange, Command, DeviceId, GroupSpec};
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, ops, read_bytes};
 
-use crate::common::VOLUME;
+use crate::common::{VOLUME, with_volume};
 
 const NODES: usize = 4;
 const MIGRATIONS: usize = 6;
@@ -203,9 +203,8 @@ impl World {
 }
 
 fn simulate(seed: u64, grants_on_arrival: bool) -> Result<(), String> {
-    let mut cluster: Cluster = Cluster::new(Setup::new(seed).with_nodes(NODES));
-    let (spec, mut catalogue): (GroupSpec, Catalogue) = (cluster.spec(VOLUME, 16, 3), sample(3));
-    cluster.create(&spec);
+    let (mut cluster, spec) = with_volume(Setup::new(seed).with_nodes(NODES), 16, 3);
+    let mut catalogue: Catalogue = sample(3);
     assert_eq!(add_volume(&mut catalogue, "vm", 16 << 12, &[1, 2, 3]), VOLUME);
     let change: AttachmentChange = AttachmentChange::take(HolderKind::Shared(1), false);
     cluster.demand(0, commands::attach(&spec, change));

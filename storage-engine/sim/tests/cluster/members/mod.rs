@@ -12,7 +12,7 @@ use cairn_core::event::{Command, CommandError, CommandReply, GroupSpec, GroupSta
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, disk_id, node_id, ops};
 use cairn_sim::workload::Workload;
 
-use crate::common::{VOLUME, read_blocks, with_volume, write_block};
+use crate::common::{VOLUME, read_blocks, under_load, write_block};
 
 const BLOCKS: u64 = 300;
 
@@ -32,16 +32,13 @@ impl Scene {
     }
 
     pub fn with(setup: Setup, members: usize) -> Self {
-        let (seed, nodes) = (setup.seed, setup.nodes);
-        let (mut cluster, spec) = with_volume(setup, BLOCKS, members);
-        let mut load = Workload::new(spec.clone(), seed);
-        load.open(&mut cluster, nodes - 1);
-        load.run(&mut cluster, 300 * MILLISECOND);
+        let client = setup.nodes - 1;
+        let (cluster, load) = under_load(setup, BLOCKS, members, client, 300 * MILLISECOND);
         Self {
             cluster,
-            spec,
+            spec: load.spec.clone(),
             load,
-            client: nodes - 1,
+            client,
         }
     }
 
@@ -306,8 +303,7 @@ fn a_volume_of_one_that_moved_comes_back_from_a_restart_alone() {
         let mut scene = Scene::with(Setup::new(seed).with_nodes(3), 1);
         scene.add_learner(newcomer(2, 1));
         scene.load.drain(&mut scene.cluster, 20 * SECOND);
-        let client = scene.load.clients.len() - 1;
-        scene.load.close(&mut scene.cluster, client);
+        scene.load.close_all(&mut scene.cluster);
         // Nothing is written any more that would carry the commit index to the disk.
         scene.change(MemberChange::Promote(ReplicaId(2)));
         scene.change(MemberChange::Remove(ReplicaId(1)));
@@ -335,8 +331,7 @@ fn a_gateway_whose_own_replica_is_gone_asks_the_others() {
         let mut scene = Scene::new(930, 5);
         scene.replace(1, newcomer(4, 3));
         scene.load.drain(&mut scene.cluster, 20 * SECOND);
-        let client = scene.load.clients.len() - 1;
-        scene.load.close(&mut scene.cluster, client);
+        scene.load.close_all(&mut scene.cluster);
         scene.cluster.run(Duration::from_secs(1));
         scene.cluster.execute(0, Command::DropGroup(VOLUME));
         // It is opened as it was created: the first member that it knows is its own node's.

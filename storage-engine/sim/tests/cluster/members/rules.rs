@@ -14,6 +14,14 @@ fn refusal(reply: Option<Result<CommandReply, CommandError>>) -> String {
     }
 }
 
+impl Scene {
+    #[track_caller]
+    fn assert_refused(&mut self, change: MemberChange, words: &str) {
+        let reason = refusal(self.try_change(change));
+        assert!(reason.contains(words), "{reason}");
+    }
+}
+
 #[test]
 fn what_would_endanger_the_group_is_refused_with_the_reason() {
     let mut scene = Scene::new(920, 6);
@@ -22,20 +30,15 @@ fn what_would_endanger_the_group_is_refused_with_the_reason() {
         unknown.contains("no member") && unknown.contains("1, 2, 3"),
         "{unknown}"
     );
-    let unknown = refusal(scene.try_change(MemberChange::Remove(ReplicaId(9))));
-    assert!(unknown.contains("no member"), "{unknown}");
-    let same_disk = refusal(scene.try_change(MemberChange::AddLearner(newcomer(4, 1))));
-    assert!(same_disk.contains("holds replica 2"), "{same_disk}");
+    scene.assert_refused(MemberChange::Remove(ReplicaId(9)), "no member");
+    scene.assert_refused(MemberChange::AddLearner(newcomer(4, 1)), "holds replica 2");
     // A learner that nobody has made: it never catches up.
     scene.change(MemberChange::AddLearner(newcomer(4, 3)));
     scene.load.run(&mut scene.cluster, 3 * SECOND);
-    let behind = refusal(scene.try_change(MemberChange::Promote(ReplicaId(4))));
-    assert!(behind.contains("does not answer"), "{behind}");
+    scene.assert_refused(MemberChange::Promote(ReplicaId(4)), "does not answer");
     scene.change(MemberChange::Remove(ReplicaId(4)));
-    let removed = refusal(scene.try_change(MemberChange::Promote(ReplicaId(4))));
-    assert!(removed.contains("was removed"), "{removed}");
-    let used = refusal(scene.try_change(MemberChange::AddLearner(newcomer(4, 3))));
-    assert!(used.contains("never used again"), "{used}");
+    scene.assert_refused(MemberChange::Promote(ReplicaId(4)), "was removed");
+    scene.assert_refused(MemberChange::AddLearner(newcomer(4, 3)), "never used again");
     // With one of three voters dead, the other two may not be removed.
     let leader = scene.cluster.leader(VOLUME).unwrap();
     let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -58,8 +61,7 @@ fn what_would_endanger_the_group_is_refused_with_the_reason() {
     // From here on one copy is a majority.
     scene.load.spec.members.truncate(1);
     scene.change(MemberChange::Remove(ReplicaId(alive as u64 + 1)));
-    let last = refusal(scene.try_change(MemberChange::Remove(ReplicaId(leader as u64 + 1))));
-    assert!(last.contains("last voter"), "{last}");
+    scene.assert_refused(MemberChange::Remove(ReplicaId(leader as u64 + 1)), "last voter");
     scene.verify();
 }
 
@@ -178,8 +180,7 @@ fn a_leader_hands_over_before_it_is_removed() {
         scene.join(newcomer(4, 3));
         scene.change(MemberChange::AddLearner(newcomer(4, 3)));
         scene.change(MemberChange::Promote(ReplicaId(4)));
-        let refused = refusal(scene.try_change(MemberChange::Remove(ReplicaId(leader))));
-        assert!(refused.contains("hands leadership to"), "{refused}");
+        scene.assert_refused(MemberChange::Remove(ReplicaId(leader)), "hands leadership to");
         scene.change(MemberChange::Remove(ReplicaId(leader)));
         assert!(!scene.voters().contains(&leader));
         scene.verify();
