@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_api::block::{BlockError, BlockReply};
 use cairn_api::client::ClientId;
 use cairn_api::holder::Holder;
-use cairn_core::event::{AttachmentChange, CommandError, CommandReply, DeviceId, GroupSpec};
+use cairn_core::event::{AttachmentChange, Command, CommandError, CommandReply, DeviceId, GroupSpec};
 
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, node_id, ops, read_bytes};
 use cairn_sim::workload::Workload;
@@ -293,18 +293,14 @@ fn client(name: &str, generation: u64) -> ClientId {
     ClientId::new(name, generation).unwrap()
 }
 
-fn hand(
-    cluster: &mut Cluster,
-    node: usize,
-    spec: &GroupSpec,
-    change: AttachmentChange,
-) -> Result<CommandReply, CommandError> {
-    cluster.command(node, commands::attach(spec, change))
+/// Asks for the volume without force.
+fn take(spec: &GroupSpec, who: ClientId) -> Command {
+    commands::attach(spec, AttachmentChange::take(who, false))
 }
 
 /// Hands the volume to the client and opens it at that node, as an engine does for a connection.
 fn connect(cluster: &mut Cluster, node: usize, spec: &GroupSpec, who: ClientId) -> Result<DeviceId, CommandError> {
-    hand(cluster, node, spec, AttachmentChange::resume(who, who))?;
+    cluster.command(node, commands::attach(spec, AttachmentChange::resume(who, who)))?;
     Ok(cluster.open_named(node, spec, who))
 }
 
@@ -355,7 +351,7 @@ fn a_client_that_names_itself_is_followed_by_its_next_generation_only() {
     for seed in 520..526 {
         let (mut cluster, spec) = cluster(seed);
         let [first, second] = [1, 2].map(|generation| client("node-1", generation));
-        cluster.demand(0, commands::attach(&spec, AttachmentChange::take(first, false)));
+        cluster.demand(0, take(&spec, first));
         let old = connect(&mut cluster, 0, &spec, first).unwrap();
         cluster.perform(0, old, write_block(0, 1));
         // It reconnects, at another node, while its old connection still stands.
@@ -368,7 +364,7 @@ fn a_client_that_names_itself_is_followed_by_its_next_generation_only() {
                 connect(&mut cluster, node, &spec, first).is_err(),
                 "an old generation is let in"
             );
-            assert!(hand(&mut cluster, node, &spec, AttachmentChange::take(first, false)).is_err());
+            assert!(cluster.command(node, take(&spec, first)).is_err());
         }
         cluster.perform(1, new, write_block(1, 2));
         assert_eq!(first_byte(&mut cluster, 1, new, 0), 2);
@@ -380,11 +376,11 @@ fn a_client_that_names_itself_is_followed_by_its_next_generation_only() {
 fn a_named_client_that_was_detached_stays_out_even_when_nobody_has_the_volume() {
     let (mut cluster, spec) = cluster(530);
     let first = client("node-1", 1);
-    cluster.demand(0, commands::attach(&spec, AttachmentChange::take(first, false)));
+    cluster.demand(0, take(&spec, first));
     let old = connect(&mut cluster, 0, &spec, first).unwrap();
     cluster.perform(0, old, write_block(0, 1));
     let other = client("node-2", 9);
-    let refusal = hand(&mut cluster, 2, &spec, AttachmentChange::take(other, false));
+    let refusal = cluster.command(2, take(&spec, other));
     assert!(refusal.is_err(), "a living client loses its volume: {refusal:?}");
     detach(&mut cluster, 2, &spec, true);
     cluster.run(Duration::from_millis(5));
@@ -393,9 +389,10 @@ fn a_named_client_that_was_detached_stays_out_even_when_nobody_has_the_volume() 
     cluster.run(Duration::from_secs(20));
     assert!(connect(&mut cluster, 0, &spec, first).is_err());
     assert!(connect(&mut cluster, 1, &spec, first).is_err());
-    cluster.demand(2, commands::attach(&spec, AttachmentChange::take(other, false)));
+    cluster.demand(2, take(&spec, other));
     // Giving back what one does not have changes nothing.
-    assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(first)).is_err());
+    let give_back = commands::attach(&spec, AttachmentChange::give_back(first));
+    assert!(cluster.command(0, give_back).is_err());
     let device = connect(&mut cluster, 2, &spec, other).unwrap();
     cluster.perform(2, device, write_block(0, 3));
     cluster.demand(0, commands::attach(&spec, AttachmentChange::give_back(other)));
@@ -408,15 +405,13 @@ fn a_named_client_may_come_back_to_its_volume_after_its_connection_or_engine_die
     for seed in 540..546 {
         let (mut cluster, spec) = cluster(seed);
         let who = |generation: u64| client("node-1", generation);
-        cluster.demand(0, commands::attach(&spec, AttachmentChange::take(who(1), false)));
+        cluster.demand(0, take(&spec, who(1)));
         let device = connect(&mut cluster, 0, &spec, who(1)).unwrap();
         cluster.perform(0, device, write_block(0, 1));
         cluster.close(0, device);
         cluster.run(Duration::from_secs(2));
-        assert!(
-            hand(&mut cluster, 0, &spec, AttachmentChange::resume(who(2), who(1))).is_ok(),
-            "seed {seed}"
-        );
+        let resumed = cluster.command(0, commands::attach(&spec, AttachmentChange::resume(who(2), who(1))));
+        assert!(resumed.is_ok(), "seed {seed}");
         let device = connect(&mut cluster, 0, &spec, who(2)).unwrap();
         let under_way: Vec<_> = (0..8)
             .map(|block| cluster.submit(0, device, write_block(block, 7)))
@@ -424,10 +419,8 @@ fn a_named_client_may_come_back_to_its_volume_after_its_connection_or_engine_die
         cluster.run(Duration::from_micros(300));
         cluster.crash(0);
         cluster.run(Duration::from_secs(3));
-        assert!(
-            hand(&mut cluster, 1, &spec, AttachmentChange::resume(who(3), who(2))).is_ok(),
-            "seed {seed}"
-        );
+        let resumed = cluster.command(1, commands::attach(&spec, AttachmentChange::resume(who(3), who(2))));
+        assert!(resumed.is_ok(), "seed {seed}");
         let device = connect(&mut cluster, 1, &spec, who(3)).unwrap();
         for block in 0..under_way.len() as u64 {
             cluster.perform(1, device, write_block(block, 8));
@@ -445,7 +438,7 @@ fn a_named_client_may_come_back_to_its_volume_after_its_connection_or_engine_die
 fn an_unnamed_client_does_not_write_beside_a_named_one() {
     let (mut cluster, spec) = cluster(550);
     let who = client("node-1", 1);
-    cluster.demand(0, commands::attach(&spec, AttachmentChange::take(who, false)));
+    cluster.demand(0, take(&spec, who));
     let named = connect(&mut cluster, 0, &spec, who).unwrap();
     let unnamed = cluster.open(0, &spec);
     assert!(is_fenced(&cluster.call(0, unnamed, write_block(0, 1))));
@@ -460,7 +453,7 @@ fn an_unnamed_client_does_not_write_beside_a_named_one() {
 fn a_named_client_that_is_not_connected_loses_its_volume_to_no_unnamed_write() {
     let (mut cluster, spec) = cluster(560);
     let who = client("node-1", 1);
-    cluster.demand(0, commands::attach(&spec, AttachmentChange::take(who, false)));
+    cluster.demand(0, take(&spec, who));
     cluster.run(Duration::from_secs(20));
     for node in [0, 1] {
         let unnamed = cluster.open(node, &spec);
@@ -473,8 +466,7 @@ fn a_named_client_that_is_not_connected_loses_its_volume_to_no_unnamed_write() {
 
     // A failover needs no force.
     cluster.run(Duration::from_secs(20));
-    let other = client("node-2", 1);
-    cluster.demand(1, commands::attach(&spec, AttachmentChange::take(other, false)));
+    cluster.demand(1, take(&spec, client("node-2", 1)));
     cluster.run(Duration::from_secs(20));
     cluster.demand(2, commands::attach(&spec, AttachmentChange::detach(false)));
     let unnamed = cluster.open(2, &spec);

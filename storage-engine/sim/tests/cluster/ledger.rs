@@ -223,36 +223,33 @@ fn no_overwrite_is_starved_by_later_ones_of_its_volume() {
     }
 }
 
-#[test]
-fn a_follower_overdraws_only_when_the_quorum_needs_it() {
+/// Node 2 fills `own_percent` of its disk in writes of `blocks`, is away while the shared volume grows to `shared_percent`, and returns.
+fn returned_without_room(own_percent: u64, blocks: u64, shared_percent: u64) -> (Cluster, u64, Volume) {
     let (mut cluster, capacity): (Cluster, u64) = cluster(3, 128, 2);
-    let cluster: &mut Cluster = &mut cluster;
-    let shared: Volume = Volume::create(cluster, SHARED, capacity, &[0, 1, 2]);
-    let local: Volume = Volume::create(cluster, LOCAL, capacity, &[2]);
-    local.serve(cluster, 8, in_order(capacity * 90 / 100, 64));
+    let shared: Volume = Volume::create(&mut cluster, SHARED, capacity, &[0, 1, 2]);
+    let local: Volume = Volume::create(&mut cluster, LOCAL, capacity, &[2]);
+    local.serve(&mut cluster, 8, in_order(capacity * own_percent / 100, blocks));
     cluster.crash(2);
-    shared.serve(cluster, 8, in_order(capacity * 12 / 100, 64));
+    shared.serve(&mut cluster, 8, in_order(capacity * shared_percent / 100, 64));
     cluster.start(2);
     cluster.run(Duration::from_secs(20));
+    (cluster, capacity, shared)
+}
+
+#[test]
+fn a_follower_overdraws_only_when_the_quorum_needs_it() {
+    let (mut cluster, capacity, shared) = returned_without_room(90, 64, 12);
     let space: SpaceStatus = cluster.space_of(2);
     assert!(space.used_blocks() <= capacity && space.starved == 1, "{space:?}");
     cluster.crash(1);
-    shared.serve(cluster, 1, std::iter::once(ops::trim(0, capacity * 4096)));
+    shared.serve(&mut cluster, 1, std::iter::once(ops::trim(0, capacity * 4096)));
 }
 
 #[test]
 fn a_follower_catches_up_once_the_volume_was_trimmed_to_fit() {
-    let (mut cluster, capacity): (Cluster, u64) = cluster(3, 128, 2);
-    let cluster: &mut Cluster = &mut cluster;
-    let shared: Volume = Volume::create(cluster, SHARED, capacity, &[0, 1, 2]);
-    let local: Volume = Volume::create(cluster, LOCAL, capacity, &[2]);
-    local.serve(cluster, 8, in_order(capacity * 96 / 100, 16));
-    cluster.crash(2);
-    shared.serve(cluster, 8, in_order(capacity * 6 / 100, 64));
-    cluster.start(2);
-    cluster.run(Duration::from_secs(20));
+    let (mut cluster, capacity, shared) = returned_without_room(96, 16, 6);
     assert!(cluster.status(2, SHARED).applied < cluster.status(0, SHARED).applied);
-    shared.serve(cluster, 1, std::iter::once(ops::trim(4096, capacity / 2 * 4096)));
+    shared.serve(&mut cluster, 1, std::iter::once(ops::trim(4096, capacity / 2 * 4096)));
     cluster.run(Duration::from_secs(20));
     assert_eq!(cluster.status(2, SHARED).applied, cluster.status(0, SHARED).applied);
 }

@@ -206,7 +206,8 @@ fn rot_and_bad_sectors_under_load_are_never_seen() {
         for _ in 0..20 {
             // Never two replicas of the same block: each round is repaired by a reading of everything.
             let node = rng.pick(3);
-            spoil_some(&mut cluster, node, &mut rng);
+            let places = mapped(&cluster, node);
+            spoil_some(&mut cluster, node, &places, &mut rng);
             load.run(&mut cluster, 200 * MILLISECOND);
             load.drain(&mut cluster, 20 * SECOND);
             if cluster.leader(VOLUME) == Some(node) {
@@ -223,15 +224,18 @@ fn rot_and_bad_sectors_under_load_are_never_seen() {
     }
 }
 
-/// Flips bits in some of a node's mapped blocks, and makes others unreadable.
-fn spoil_some(cluster: &mut Cluster, node: usize, rng: &mut Rng) {
-    for offset in mapped(cluster, node) {
+/// Flips bits at some of these places of a node's disk, and makes others unreadable. Returns how many it has harmed.
+fn spoil_some(cluster: &mut Cluster, node: usize, places: &[u64], rng: &mut Rng) -> usize {
+    let mut spoilt = 0;
+    for offset in places {
         match rng.below(40) {
-            0 => assert!(cluster.nodes[node].disk.rot(offset)),
-            1 => cluster.nodes[node].disk.spoil(offset),
-            _ => {}
+            0 => assert!(cluster.nodes[node].disk.rot(*offset)),
+            1 => cluster.nodes[node].disk.spoil(*offset),
+            _ => continue,
         }
+        spoilt += 1;
     }
+    spoilt
 }
 
 #[test]
@@ -241,7 +245,8 @@ fn power_cuts_in_the_middle_of_repairs_do_no_harm() {
         let mut rng = Rng::new(seed);
         load.drain(&mut cluster, 20 * SECOND);
         let Some(leader) = cluster.leader(VOLUME) else { continue };
-        spoil_some(&mut cluster, leader, &mut rng);
+        let places = mapped(&cluster, leader);
+        spoil_some(&mut cluster, leader, &places, &mut rng);
         // Frames that follow vouch for those that were spoilt, or recovery would rightly take the last one for torn.
         load.mix.write = 90;
         load.run(&mut cluster, 150 * MILLISECOND);
@@ -299,15 +304,7 @@ fn a_follower_catches_up_from_a_leader_whose_old_entries_have_rotted() {
         load.drain(&mut cluster, 20 * SECOND);
         let leader = cluster.leader(VOLUME).unwrap();
         let places = payload_places(&cluster, leader);
-        let mut spoilt = 0;
-        for offset in &places {
-            match rng.below(40) {
-                0 => assert!(cluster.nodes[leader].disk.rot(*offset)),
-                1 => cluster.nodes[leader].disk.spoil(*offset),
-                _ => continue,
-            }
-            spoilt += 1;
-        }
+        let spoilt = spoil_some(&mut cluster, leader, &places, &mut rng);
         assert!(spoilt > 20, "only {spoilt} blocks of {} spoilt", places.len());
         cluster.start(2);
         load.run(&mut cluster, SECOND);

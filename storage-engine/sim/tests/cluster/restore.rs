@@ -11,7 +11,9 @@ use cairn_api::block::{Allocation, BlockError, BlockOp, BlockReply, Tag};
 use cairn_api::client::ClientId;
 use cairn_api::holder::Holder;
 use cairn_api::units::{BLOCK_BYTES, Lba};
-use cairn_core::event::{Base, CHUNK_BLOCKS, Command, CommandReply, DeviceId, GroupSpec, RestoreStep, Supplied};
+use cairn_core::event::{
+    Base, CHUNK_BLOCKS, Command, CommandError, CommandReply, DeviceId, GroupSpec, RestoreStep, Supplied,
+};
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
 
@@ -46,6 +48,11 @@ fn supply(chunk: u64, with_zeros: bool) -> RestoreStep {
     RestoreStep::Supply(firsts.map(piece).collect())
 }
 
+const fn complete(below: u64, generation: u64) -> RestoreStep {
+    let below: Lba = Lba(below);
+    RestoreStep::Complete { below, generation }
+}
+
 struct World {
     cluster: Cluster,
     spec: GroupSpec,
@@ -78,14 +85,17 @@ impl World {
         }
     }
 
+    /// Asks the leader once.
+    fn try_step(&mut self, step: RestoreStep) -> Result<CommandReply, CommandError> {
+        let leader: usize = self.cluster.await_leader(VOLUME, Duration::from_secs(30));
+        self.cluster.command(leader, Command::Restore(VOLUME, step))
+    }
+
     /// A worker's step, until it is done.
     fn ask(&mut self, step: &RestoreStep) -> CommandReply {
         let attempt = |_| {
             self.cluster.run(Duration::from_millis(5));
-            let leader: usize = self.cluster.await_leader(VOLUME, Duration::from_secs(30));
-            self.cluster
-                .command(leader, Command::Restore(VOLUME, step.clone()))
-                .ok()
+            self.try_step(step.clone()).ok()
         };
         (0..5000).find_map(attempt).expect("a step is done")
     }
@@ -162,10 +172,7 @@ fn what_is_fetched_never_replaces_what_was_written_or_trimmed() {
             world.check(blocks);
             world.ask(&supply(chunk, false));
             if chunk % 8 == 7 {
-                world.ask(&RestoreStep::Complete {
-                    below: Lba((chunk + 1) * CHUNK_BLOCKS),
-                    generation: 0,
-                });
+                world.ask(&complete((chunk + 1) * CHUNK_BLOCKS, 0));
             }
         }
         (0..10).for_each(|_| world.race());
@@ -229,13 +236,9 @@ fn what_the_backup_lacks_fails_on_every_replica_unless_a_client_has_written_it()
     let mark = |standby: Option<Holder>| RestoreStep::MarkLost { blocks: 8..11, standby };
     world.ask(&mark(None));
     world.ask(&supply(0, true));
-    world.ask(&RestoreStep::Complete {
-        below: Lba(BLOCKS),
-        generation: 0,
-    });
-    let leader: usize = world.cluster.await_leader(VOLUME, Duration::from_secs(30));
-    let stranger: Command = Command::Restore(VOLUME, mark(Some(ClientId::standby(1).into())));
-    world.cluster.command(leader, stranger).unwrap_err();
+    world.ask(&complete(BLOCKS, 0));
+    let stranger: RestoreStep = mark(Some(ClientId::standby(1).into()));
+    world.try_step(stranger).unwrap_err();
     [0..8, 9..10, 11..64].into_iter().for_each(|blocks| world.check(blocks));
     for block in [8, 10] {
         let reply = world.cluster.call(CLIENT, world.device, read_blocks(block, 1));
@@ -250,14 +253,6 @@ fn what_the_backup_lacks_fails_on_every_replica_unless_a_client_has_written_it()
 fn progress_of_another_generation_makes_no_zeros() {
     let mut world: World = World::new(1);
     world.ask(&supply(0, false));
-    let leader: usize = world.cluster.await_leader(VOLUME, Duration::from_secs(30));
-    let step: RestoreStep = RestoreStep::Complete {
-        below: Lba(BLOCKS),
-        generation: 1,
-    };
-    world
-        .cluster
-        .command(leader, Command::Restore(VOLUME, step))
-        .unwrap_err();
+    world.try_step(complete(BLOCKS, 1)).unwrap_err();
     world.check(60..80);
 }

@@ -65,14 +65,18 @@ fn finished(cluster: &mut Cluster, node: usize) -> ScrubReport {
     panic!("the pass does not end: {:?}", scrub_status(cluster, node));
 }
 
+fn pass(cluster: &mut Cluster, node: usize, bytes_per_s: u64) -> ScrubReport {
+    begin(cluster, node, bytes_per_s);
+    finished(cluster, node)
+}
+
 #[test]
 fn a_pass_reads_every_block_once_wherever_it_begins() {
     let mut cluster = quiet();
     // Each begins at another place, drawn at random.
     for _ in 0..24 {
         for node in 0..3 {
-            begin(&mut cluster, node, 1 << 30);
-            let report = finished(&mut cluster, node);
+            let report = pass(&mut cluster, node, 1 << 30);
             // The stretch in which it began may be read from its middle, and then whole.
             assert!((WRITTEN..WRITTEN + 64).contains(&report.blocks), "{report:?}");
             assert_eq!(report.damage, DamageCounts::default());
@@ -88,8 +92,7 @@ const LOG_BLOCKS: u64 = 7 * 16 + 2 + 255 + 3 * 1023 + 256;
 fn the_pace_is_kept() {
     let mut cluster = quiet();
     for mib_per_s in [1, 2] {
-        begin(&mut cluster, 1, mib_per_s << 20);
-        let report = finished(&mut cluster, 1);
+        let report = pass(&mut cluster, 1, mib_per_s << 20);
         let expected = (report.blocks + LOG_BLOCKS) as f64 * BLOCK_BYTES as f64 / (mib_per_s << 20) as f64;
         let took = report.took.as_secs_f64();
         assert!((took / expected - 1.0).abs() < 0.05, "{took} s instead of {expected} s");
@@ -102,24 +105,18 @@ fn rot_is_repaired_though_nobody_reads() {
     for (number, lba) in [(0, 9), (1, 255), (1, 1256), (2, 39)] {
         cluster.nodes[2].rot_block(volume(number), lba);
     }
-    begin(&mut cluster, 2, 1 << 30);
-    let report = finished(&mut cluster, 2);
+    let report = pass(&mut cluster, 2, 1 << 30);
     assert_eq!((report.damage.found, report.damage.unrepairable), (4, 0));
     cluster.run(Duration::from_secs(1));
-    begin(&mut cluster, 2, 1 << 30);
-    assert_eq!(
-        finished(&mut cluster, 2).damage,
-        DamageCounts::default(),
-        "it was written back"
-    );
+    let again = pass(&mut cluster, 2, 1 << 30);
+    assert_eq!(again.damage, DamageCounts::default(), "it was written back");
 }
 
 #[test]
 fn what_nobody_has_is_counted_and_passed_over() {
     let mut cluster = quiet();
     (0..3).for_each(|node| cluster.nodes[node].rot_block(volume(1), 1300));
-    begin(&mut cluster, 0, 1 << 30);
-    let report = finished(&mut cluster, 0);
+    let report = pass(&mut cluster, 0, 1 << 30);
     assert_eq!((report.damage.found, report.damage.unrepairable), (1, 1));
     assert!(report.blocks >= WRITTEN, "the rest was read all the same");
 }
@@ -163,8 +160,7 @@ fn passes_begin_automatically_and_can_be_stopped() {
     let again = scrub_status(&mut cluster, 0);
     assert!(again.running.is_some() || again.last.is_some(), "{again:?}");
     // What was being read for the first one is nobody's: the next one is whole.
-    begin(&mut cluster, 0, 1 << 30);
-    assert!(finished(&mut cluster, 0).blocks >= WRITTEN);
+    assert!(pass(&mut cluster, 0, 1 << 30).blocks >= WRITTEN);
 }
 
 #[test]
@@ -198,8 +194,7 @@ fn single_blocks_count_for_more_than_they_are() {
     cluster.nodes[2].rot_block(volume(number), 100);
     (0..3).for_each(|node| cluster.nodes[node].rot_block(volume(number), 102));
     cluster.nodes[2].rot_block(volume(number), 106);
-    begin(&mut cluster, 2, 1 << 20);
-    let report = finished(&mut cluster, 2);
+    let report = pass(&mut cluster, 2, 1 << 20);
     assert_eq!((report.damage.found, report.damage.unrepairable), (3, 1));
     assert!(
         (WRITTEN + singles..WRITTEN + singles + 64).contains(&report.blocks),
