@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp};
 use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{Command, DeviceId, GroupSpec, MemberChange, Salvage};
+use cairn_core::event::{Command, DeviceId, GroupSpec, MemberChange};
 use cairn_history::rng::Rng;
 
 use crate::cluster::{Cluster, MILLISECOND, Setup, commands, member, ops, read_bytes};
@@ -45,12 +45,8 @@ fn write_of(number: u64) -> BlockOp {
 /// Runs one disaster.
 pub(super) fn check(seed: u64, mutant: Mutant) {
     let mut rng: Rng = Rng::new(seed ^ 0x5A17_A6E0);
-    let mut setup = Setup {
-        nodes: 6,
-        mutant,
-        compares: true,
-        ..Setup::new(seed).with_small_disks(64)
-    };
+    let mut setup: Setup = Setup::new(seed).with_nodes(6).with_small_disks(64).with_mutant(mutant);
+    setup.compares = true;
     setup.limits.log_kept_max = if rng.chance(50) { 8 } else { 1000 };
     let mut cluster: Cluster = Cluster::new(setup);
     let spec: GroupSpec = cluster.create_group(VOLUME, BLOCKS, 3);
@@ -169,12 +165,7 @@ impl Disaster {
 
     fn salvage(&mut self) {
         self.cluster.is_salvaged = true;
-        let salvage = Salvage {
-            survivor: member(self.survivor),
-            replica_last: REPLICA_LAST,
-            generation: 1,
-        };
-        let command = commands::change_members(VOLUME, MemberChange::Salvage(salvage));
+        let command: Command = commands::salvage(VOLUME, member(self.survivor), REPLICA_LAST);
         if self.rng.chance(60) {
             self.cluster.start_command(self.survivor, command.clone());
             self.cluster.run(Duration::from_nanos(self.rng.below(MILLISECOND)));

@@ -13,7 +13,7 @@ use cairn_core::membership::Membership;
 use cairn_history::rng::Rng;
 
 use crate::aim::Strike;
-use crate::cluster::{Cluster, MILLISECOND, Notice, SECOND, Setup, member};
+use crate::cluster::{Cluster, MILLISECOND, Notice, SECOND, Setup, commands, member};
 use crate::mutant::Mutant;
 use crate::workload::Workload;
 
@@ -45,11 +45,10 @@ struct Walk {
 /// Runs one walk.
 pub(super) fn check(seed: u64, mutant: Mutant) {
     let mut rng: Rng = Rng::new(seed ^ 0x512E_5000);
-    let mut setup: Setup = Setup {
-        nodes: REPLICAS + 1,
-        mutant,
-        ..Setup::new(seed).with_small_disks(64)
-    };
+    let mut setup: Setup = Setup::new(seed)
+        .with_nodes(REPLICAS + 1)
+        .with_small_disks(64)
+        .with_mutant(mutant);
     setup.limits.log_kept_max = [8, 1000][rng.pick(2)];
     let mut cluster: Cluster = Cluster::new(setup);
     let (group, blocks): (GroupId, u64) = match rng.chance(25) {
@@ -103,11 +102,7 @@ impl Walk {
         self.tell_gateway(&members);
         if self.load.is_none() {
             let data: Vec<u8> = vec![0, self.rng.draw().to_le_bytes()[0]];
-            let command: Command = Command::Propose {
-                group,
-                data: data.into(),
-            };
-            self.cluster.start_command(leader, command);
+            self.cluster.start_command(leader, commands::propose(data));
         }
         let all: Vec<Member> = members.all().copied().collect();
         let chosen: Member = all[self.rng.pick(all.len())];

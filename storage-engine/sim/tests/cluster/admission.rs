@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::{GroupId, SnapshotId};
-use cairn_core::event::{Base, CHUNK_BLOCKS, Command, GroupSpec, HistoryStep, MemberKind, RestoreStep, Supplied};
+use cairn_core::event::{Base, CHUNK_BLOCKS, Command, GroupSpec, HistoryStep, MemberKind};
 use cairn_sim::cluster::{Cluster, Setup, commands, ops};
 
-use crate::common::VOLUME;
+use crate::common::{VOLUME, base_of, supply_chunk};
 
 const OTHER: GroupId = GroupId(3);
 const BALLAST: GroupId = GroupId(100);
@@ -59,22 +59,15 @@ fn small_witness() -> Cluster {
 
 fn snapshot(cluster: &mut Cluster, spec: &GroupSpec) -> Base {
     assert_eq!(write(cluster, spec, VOLUME_MIB, 1), VOLUME_MIB);
-    cluster.command(0, commands::create_snapshot(VOLUME, OLD)).unwrap();
+    cluster.demand(0, commands::create_snapshot(VOLUME, OLD));
     cluster.run(Duration::from_secs(2));
-    Base {
-        group: VOLUME,
-        snapshot: OLD,
-        blocks: spec.size_blocks,
-    }
+    base_of(spec, OLD)
 }
 
 fn assert_contains(cluster: &mut Cluster, spec: &GroupSpec, byte: u8) {
     let device = cluster.open(0, spec);
     for mib in 0..VOLUME_MIB {
-        assert!(
-            cluster.read(0, device, mib << 20, 1 << 20) == vec![byte; 1 << 20],
-            "MiB {mib}"
-        );
+        cluster.assert_filled(0, device, mib << 20, 1 << 20, byte);
     }
 }
 
@@ -93,12 +86,12 @@ fn revert_that_fills_the_witness() -> (Cluster, GroupSpec) {
     let spec = with_witness(&mut cluster, VOLUME, None);
     snapshot(&mut cluster, &spec);
     assert_eq!(write(&mut cluster, &spec, VOLUME_MIB, 2), VOLUME_MIB);
-    cluster.command(0, commands::detach(&spec, true)).unwrap();
+    cluster.demand(0, commands::detach(&spec, true));
     cluster.run(Duration::from_secs(2));
     cluster.crash(1);
     let (snapshot, target) = (SnapshotId(2), OLD);
     let revert = Command::History(VOLUME, HistoryStep::Revert { snapshot, target });
-    cluster.command(0, revert).unwrap();
+    cluster.demand(0, revert);
     cluster.run(Duration::from_secs(10));
     assert!(cluster.status(0, VOLUME).history.obstacle.is_some());
     (cluster, spec)
@@ -116,9 +109,7 @@ fn a_revert_that_fills_the_witness_goes_on_alone() {
 #[test]
 fn a_revert_that_fills_the_witness_can_be_cancelled() {
     let (mut cluster, spec) = revert_that_fills_the_witness();
-    cluster
-        .command(0, Command::History(VOLUME, HistoryStep::Cancel))
-        .unwrap();
+    cluster.demand(0, Command::History(VOLUME, HistoryStep::Cancel));
     cluster.run(Duration::from_secs(20));
     assert!(cluster.status(0, VOLUME).holder.is_nobody());
     assert_contains(&mut cluster, &spec, 2);
@@ -145,11 +136,8 @@ fn a_restore_that_the_witness_stops_goes_on_alone() {
     cluster.crash(1);
     cluster.run(Duration::from_secs(2));
     let supply = |cluster: &mut Cluster, chunk: u64| {
-        let blocks = chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
-        let data = vec![1; CHUNK_BLOCKS as usize * 4096].into();
         cluster.run(Duration::from_millis(100));
-        let step = RestoreStep::Supply(vec![Supplied { blocks, data }]);
-        cluster.command(0, Command::Restore(VOLUME, step)).is_ok()
+        cluster.command(0, supply_chunk(chunk, 1)).is_ok()
     };
     let chunks = spec.size_blocks / CHUNK_BLOCKS;
     let stopped = (0..chunks).find(|chunk| !supply(&mut cluster, *chunk)).unwrap();

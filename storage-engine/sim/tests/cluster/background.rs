@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, Tag};
-use cairn_api::ids::{GroupId, SnapshotId};
-use cairn_core::event::{Command, DeviceId, GroupSpec};
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops, read_bytes};
-use cairn_sim::disk::timing::DiskCaps;
+use cairn_api::ids::SnapshotId;
+use cairn_core::event::{DeviceId, GroupSpec};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, ops, read_bytes};
 
-use crate::common::VOLUME;
+use crate::common::{VOLUME, with_device};
 
 const MIB: u64 = 1 << 20;
 const VOLUME_BYTES: u64 = 16 * MIB;
@@ -39,8 +38,7 @@ fn write(number: u64) -> BlockOp {
 }
 
 fn read(number: u64) -> BlockOp {
-    let (offset, length): (u64, u32) = (small_offset(number), 4096);
-    BlockOp::Read { offset, length }
+    ops::read(small_offset(number), 4096)
 }
 
 fn mixed(number: u64) -> BlockOp {
@@ -52,8 +50,7 @@ fn mixed(number: u64) -> BlockOp {
 }
 
 fn piece(number: u64) -> BlockOp {
-    let (offset, length): (u64, u32) = (number * PIECE % VOLUME_BYTES, PIECE as u32);
-    BlockOp::Read { offset, length }
+    ops::read(number * PIECE % VOLUME_BYTES, PIECE as u32)
 }
 
 impl User {
@@ -118,25 +115,16 @@ struct Scene {
 
 impl Scene {
     fn new(seed: u64, replicas: usize) -> Self {
-        Self::of(&Setup::new(seed), replicas)
+        Self::of(Setup::new(seed), replicas)
     }
 
-    fn of(setup: &Setup, replicas: usize) -> Self {
-        let mut cluster: Cluster = Cluster::new(Setup {
-            nodes: 4,
-            disk_caps: DiskCaps {
-                bytes_per_s: 200 * MIB,
-                ..DiskCaps::default()
-            },
-            ..setup.clone()
-        });
-        let spec = cluster.create_group_on(VOLUME, VOLUME_BYTES / 4096, &[0, 1, 2][..replicas]);
-        let device: DeviceId = cluster.open(0, &spec);
+    fn of(setup: Setup, replicas: usize) -> Self {
+        let setup: Setup = setup.with_nodes(4).with_disk_rate(200 * MIB);
+        let (mut cluster, spec, device) = with_device(setup, VOLUME_BYTES / 4096, replicas);
         for number in 0..VOLUME_BYTES / PIECE {
             cluster.write(0, device, number * PIECE, vec![number as u8; PIECE as usize]);
         }
-        let (group, snapshot): (GroupId, SnapshotId) = (VOLUME, SNAPSHOT);
-        cluster.command(0, Command::CreateSnapshot { group, snapshot }).unwrap();
+        cluster.demand(0, commands::create_snapshot(VOLUME, SNAPSHOT));
         Self { cluster, spec, device }
     }
 
@@ -238,14 +226,9 @@ fn a_follower_serves_a_backup_wherever_its_gateway_is() {
 
 #[test]
 fn a_follower_that_reads_is_not_taken_for_a_faster_disk_where_flushes_are_slow() {
-    let write_latency: (u64, u64) = (8 * MILLISECOND, 10 * MILLISECOND);
-    let mut scene: Scene = Scene::of(
-        &Setup {
-            write_latency,
-            ..Setup::new(56)
-        },
-        3,
-    );
+    let mut setup: Setup = Setup::new(56);
+    setup.write_latency = (8 * MILLISECOND, 10 * MILLISECOND);
+    let mut scene: Scene = Scene::of(setup, 3);
     let (mut client, mut backup): (User, User) = (User::new(0, scene.device, 1, write), scene.backup(0));
     let term = scene.cluster.status(0, VOLUME).term;
     scene.run(&mut [&mut client, &mut backup], 6 * SECOND);
@@ -301,11 +284,7 @@ fn a_deleted_snapshot_is_an_error_and_a_closed_device_leaves_nothing_behind() {
     let mut backup: User = scene.backup(3);
     backup.poll(&mut scene.cluster);
     scene.cluster.close(3, backup.device);
-    let (group, snapshot): (GroupId, SnapshotId) = (VOLUME, SNAPSHOT);
-    scene
-        .cluster
-        .command(0, Command::DeleteSnapshot { group, snapshot })
-        .unwrap();
+    scene.cluster.demand(0, commands::delete_snapshot(VOLUME, SNAPSHOT));
     scene.cluster.run(Duration::from_secs(1));
     assert!(!scene.cluster.nodes[3].running_core().holds_volumes());
     let device: DeviceId = scene.backup(3).device;

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::BlockOp;
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_api::units::BLOCK_BYTES;
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec};
+use cairn_core::event::{Command, DeviceId, GroupSpec};
 use cairn_core::log::recovery::Row;
 use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor};
-use cairn_sim::cluster::{Cluster, SECOND, Setup, commands};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, ops};
 
-use crate::common::{VOLUME, with_device};
+use crate::common::{VOLUME, checkpoint, with_device, write_blocks};
 
 const BLOCKS: u64 = 4096;
 
@@ -20,13 +19,10 @@ fn stopped_after(checkpoints: usize) -> (Cluster, GroupSpec) {
     let (mut cluster, spec, device) = with_device(Setup::new(31).with_nodes(1).with_small_disks(128), BLOCKS, 1);
     for round in 0..=checkpoints {
         for place in 0..64 {
-            let data = Bytes::from(vec![round as u8 + 1; 16 * BLOCK_BYTES as usize]);
-            let offset = place * 16 * BLOCK_BYTES;
-            cluster.write(0, device, offset, data);
+            cluster.perform(0, device, write_blocks(place * 16, 16, round as u8 + 1));
         }
         if round < checkpoints {
-            cluster.execute(0, Command::Checkpoint);
-            cluster.run(Duration::from_secs(1));
+            checkpoint(&mut cluster);
         }
     }
     cluster.run(Duration::from_secs(1));
@@ -93,8 +89,7 @@ fn assert_whole(cluster: &mut Cluster, spec: &GroupSpec, value: u8) {
     cluster.recover(0);
     let device = cluster.open(0, spec);
     for place in 0..64 {
-        let bytes = cluster.read(0, device, place * 16 * BLOCK_BYTES, 16 * BLOCK_BYTES as u32);
-        assert!(bytes.iter().all(|byte| *byte == value), "place {place}");
+        cluster.assert_filled(0, device, place * 16 * BLOCK_BYTES, 16 * BLOCK_BYTES as u32, value);
     }
 }
 
@@ -103,10 +98,12 @@ fn met(cluster: &Cluster, row: Row) -> bool {
 }
 
 /// Starts the node, which refuses its disk; gives the reason.
-fn refusal(cluster: &mut Cluster) -> String {
+#[track_caller]
+fn assert_refused(cluster: &mut Cluster, words: &str) {
     cluster.start(0);
     cluster.run(Duration::from_secs(2));
-    cluster.nodes[0].failure.clone().expect("the disk is refused")
+    let reason = cluster.nodes[0].failure.as_ref().expect("the disk is refused");
+    assert!(reason.contains(words), "{reason}");
 }
 
 #[test]
@@ -145,15 +142,13 @@ fn a_damaged_checkpoint_is_lost_and_never_taken_for_an_empty_disk() {
     for offset in ANCHOR_OFFSETS {
         cluster.nodes[0].disk.rot(offset + 100);
     }
-    let reason = refusal(&mut cluster);
-    assert!(reason.contains("no anchor left"), "{reason}");
+    assert_refused(&mut cluster, "no anchor left");
     assert!(met(&cluster, Row::CheckpointDamaged));
 
     let (mut cluster, _) = stopped_after(2);
     let table = anchor(&cluster, newest(&cluster)).checkpoint.unwrap().table;
     cluster.nodes[0].disk.rot(table.block * BLOCK_BYTES + 200);
-    let reason = refusal(&mut cluster);
-    assert!(reason.contains("has lost a part of its last checkpoint"), "{reason}");
+    assert_refused(&mut cluster, "has lost a part of its last checkpoint");
 
     // A page, which is in the chunk before the table, of a checkpoint that may not be the last.
     let (mut cluster, _) = stopped_after(2);
@@ -161,8 +156,7 @@ fn a_damaged_checkpoint_is_lost_and_never_taken_for_an_empty_disk() {
     let table = anchor(&cluster, last).checkpoint.unwrap().table;
     cluster.nodes[0].disk.rot(ANCHOR_OFFSETS[1 - last]);
     cluster.nodes[0].disk.rot((table.block - 1) * BLOCK_BYTES + 90);
-    let reason = refusal(&mut cluster);
-    assert!(reason.contains("has lost a part of its last checkpoint"), "{reason}");
+    assert_refused(&mut cluster, "has lost a part of its last checkpoint");
 }
 
 #[test]
@@ -170,8 +164,7 @@ fn a_checkpoint_that_cannot_be_read_is_tried_again() {
     let (mut cluster, spec) = stopped_after(2);
     let table = anchor(&cluster, newest(&cluster)).checkpoint.unwrap().table;
     cluster.nodes[0].disk.spoil(table.block * BLOCK_BYTES);
-    let reason = refusal(&mut cluster);
-    assert!(reason.contains("Start the engine again"), "{reason}");
+    assert_refused(&mut cluster, "Start the engine again");
     assert!(met(&cluster, Row::CheckpointUnreadable) && !met(&cluster, Row::CheckpointDamaged));
     cluster.nodes[0].disk.clear_unreadable();
     assert_whole(&mut cluster, &spec, 3);
@@ -191,8 +184,7 @@ fn an_older_checkpoint_is_used_whole_or_not_at_all() {
 fn begin_segment(cluster: &mut Cluster, spec: &GroupSpec, takes: u64) -> (DeviceId, u64) {
     assert_whole(cluster, spec, 1);
     // The first checkpoint begins a segment of its own, whose header vouches, too.
-    cluster.execute(0, Command::Checkpoint);
-    cluster.run(Duration::from_secs(1));
+    checkpoint(cluster);
     let device: DeviceId = cluster.open(0, spec);
     let geometry = cluster.nodes[0].config.geometry;
     let begun = |cluster: &Cluster| -> Option<u64> {
@@ -201,8 +193,7 @@ fn begin_segment(cluster: &mut Cluster, spec: &GroupSpec, takes: u64) -> (Device
     };
     cluster.nodes[0].write_latency = Some((takes, takes));
     while begun(cluster).is_none() {
-        let data: Bytes = vec![1; 1 << 20].into();
-        cluster.submit(0, device, BlockOp::Write { offset: 0, data });
+        cluster.submit(0, device, ops::write(0, vec![1; 1 << 20]));
         cluster.run_until(Duration::from_secs(1), |cluster| begun(cluster).is_some());
     }
     cluster.nodes[0].write_latency = None;
@@ -221,9 +212,8 @@ fn a_checkpoint_vouches_for_a_segment_that_was_begun_before_it() {
         cluster.run(Duration::from_secs(1));
         cluster.crash(0);
         cluster.nodes[0].disk.rot(header);
-        let reason: String = refusal(&mut cluster);
-        assert!(reason.contains("has lost data"), "{reason}");
-        assert!(met(&cluster, Row::LostByCheckpoint), "{reason}");
+        assert_refused(&mut cluster, "has lost data");
+        assert!(met(&cluster, Row::LostByCheckpoint));
     }
 }
 
@@ -265,21 +255,15 @@ fn commands_of_the_meta_group_outlive_checkpoints_and_restarts() {
     cluster.await_leader(GroupId::META, Duration::from_secs(10));
     for round in 0..3_u8 {
         for i in 0..4 {
-            let data = Bytes::from(vec![16 * round + i; 6000]);
-            let group = GroupId::META;
-            let reply = cluster.command(0, Command::Propose { group, data });
-            assert!(matches!(reply, Ok(CommandReply::Committed(_))), "{reply:?}");
+            cluster.commit(0, commands::propose(vec![16 * round + i; 6000]));
         }
         let volume = cluster.create_group(GroupId(2 + u64::from(round)), BLOCKS, 1);
         let device = cluster.open(0, &volume);
         for place in 0..256 {
-            let data = Bytes::from(vec![round + 1; 16 * BLOCK_BYTES as usize]);
-            let offset = place % 128 * 16 * BLOCK_BYTES;
-            cluster.write(0, device, offset, data);
+            cluster.perform(0, device, write_blocks(place % 128 * 16, 16, round + 1));
         }
         for _ in 0..3 {
-            cluster.execute(0, Command::Checkpoint);
-            cluster.run(Duration::from_secs(1));
+            checkpoint(&mut cluster);
         }
         let before = cluster.status(0, GroupId::META);
         restart_with_meta(&mut cluster, volume.group);
@@ -297,13 +281,9 @@ fn the_log_comes_round_to_where_commands_were() {
     for round in 0..100_u8 {
         let data = Bytes::from(vec![round; 100 + 50 * usize::from(round)]);
         wanted.push(data.clone());
-        let group = GroupId::META;
-        let reply = cluster.command(0, Command::Propose { group, data });
-        assert!(matches!(reply, Ok(CommandReply::Committed(_))), "{reply:?}");
+        cluster.commit(0, commands::propose(data));
         for place in 0..32 {
-            let data = Bytes::from(vec![round; 16 * BLOCK_BYTES as usize]);
-            let offset = place * 16 * BLOCK_BYTES;
-            cluster.write(0, device, offset, data);
+            cluster.perform(0, device, write_blocks(place * 16, 16, round));
         }
         if round % 50 == 49 {
             restart_with_meta(&mut cluster, VOLUME);
@@ -331,12 +311,9 @@ fn commands_are_sent_from_where_they_were_moved_to() {
         cluster.write(leader, device, offset, vec![1; 1 << 20]);
     };
     cluster.isolate(behind);
-    let group = GroupId::META;
     for round in 0..12_u8 {
         for _ in 0..10 {
-            let data = Bytes::from(vec![round; 100_000]);
-            let reply = cluster.command(leader, Command::Propose { group, data });
-            assert!(matches!(reply, Ok(CommandReply::Committed(_))), "{reply:?}");
+            cluster.commit(leader, commands::propose(vec![round; 100_000]));
         }
         write(&mut cluster, 0);
     }

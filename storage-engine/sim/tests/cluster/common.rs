@@ -1,8 +1,14 @@
 //! The fixtures that many tests begin with: a cluster with one volume, and a device or a workload on it.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use cairn_api::ids::GroupId;
-use cairn_core::event::{DeviceId, GroupSpec};
+use cairn_api::block::BlockOp;
+use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_api::units::BLOCK_BYTES;
+use cairn_core::event::{
+    Base, CHUNK_BLOCKS, Command, CommandReply, DeviceId, GroupSpec, RestoreStep, ScrubStatus, Supplied,
+};
 use cairn_sim::cluster::{Cluster, Setup, ops};
 use cairn_sim::workload::Workload;
 
@@ -29,6 +35,14 @@ pub fn with_load(setup: Setup, blocks: u64, replicas: usize) -> (Cluster, Worklo
     (cluster, load)
 }
 
+/// As [`with_load`], after a client on `node` has worked for `nanos`.
+pub fn under_load(setup: Setup, blocks: u64, replicas: usize, node: usize, nanos: u64) -> (Cluster, Workload) {
+    let (mut cluster, mut load) = with_load(setup, blocks, replicas);
+    load.open(&mut cluster, node);
+    load.run(&mut cluster, nanos);
+    (cluster, load)
+}
+
 /// The leader of [`VOLUME`], and a follower that is not on node 0, where the client is.
 pub fn leader_and_follower(cluster: &Cluster) -> (usize, usize) {
     let leader = cluster.leader(VOLUME).unwrap();
@@ -48,4 +62,47 @@ pub fn leave_room(cluster: &mut Cluster, ballast: GroupId, node: usize, blocks: 
             break;
         }
     }
+}
+
+/// A write that fills so many blocks with one byte.
+pub fn write_blocks(first: u64, blocks: u64, byte: u8) -> BlockOp {
+    ops::write(first * BLOCK_BYTES, vec![byte; (blocks * BLOCK_BYTES) as usize])
+}
+
+/// A write that fills one block with one byte.
+pub fn write_block(block: u64, byte: u8) -> BlockOp {
+    write_blocks(block, 1, byte)
+}
+
+pub const fn read_blocks(first: u64, blocks: u64) -> BlockOp {
+    ops::read(first * BLOCK_BYTES, (blocks * BLOCK_BYTES) as u32)
+}
+
+/// A snapshot of a volume that has not grown, as the base of a clone.
+pub const fn base_of(source: &GroupSpec, snapshot: SnapshotId) -> Base {
+    Base {
+        group: source.group,
+        snapshot,
+        blocks: source.size_blocks,
+    }
+}
+
+/// Supplies a chunk of equal bytes to the restore of [`VOLUME`].
+pub fn supply_chunk(chunk: u64, byte: u8) -> Command {
+    let blocks = chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
+    let data = vec![byte; (CHUNK_BLOCKS * BLOCK_BYTES) as usize].into();
+    Command::Restore(VOLUME, RestoreStep::Supply(vec![Supplied { blocks, data }]))
+}
+
+pub fn scrub_status(cluster: &mut Cluster, node: usize) -> ScrubStatus {
+    match cluster.command(node, Command::ScrubStatus) {
+        Ok(CommandReply::Scrub(status)) => status,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Writes a checkpoint on node 0, and lets a second pass.
+pub fn checkpoint(cluster: &mut Cluster) {
+    cluster.execute(0, Command::Checkpoint);
+    cluster.run(Duration::from_secs(1));
 }

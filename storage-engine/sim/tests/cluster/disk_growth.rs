@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp};
 use cairn_api::ids::GroupId;
 use cairn_core::event::{Command, DeviceId, GroupSpec, ScrubRequest};
-use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, ops};
 
 const SMALL_BYTES: u64 = 50 << 20;
 const LENGTH: u32 = 256 << 10;
@@ -24,12 +24,7 @@ struct Scene {
 impl Scene {
     /// A volume with one replica, so that no peer can make up for what a growth loses.
     fn new(seed: u64) -> Self {
-        let mut cluster: Cluster = Cluster::new(Setup {
-            nodes: 1,
-            disk_bytes: SMALL_BYTES,
-            segment_bytes: 2 << 20,
-            ..Setup::new(seed)
-        });
+        let mut cluster: Cluster = Cluster::new(Setup::new(seed).with_nodes(1).with_small_disks(SMALL_BYTES >> 20));
         cluster.crash(0);
         cluster.write_superblocks(0);
         cluster.recover(0);
@@ -62,11 +57,8 @@ impl Scene {
         self.cluster.run(Duration::from_secs(2));
         self.device = self.cluster.open(0, &self.spec);
         for write in 0..self.written {
-            let read: BlockOp = ops::read(write * u64::from(LENGTH), LENGTH);
-            assert!(
-                read_bytes(self.cluster.call(0, self.device, read)) == content(write),
-                "write {write}"
-            );
+            let found: Bytes = self.cluster.read(0, self.device, write * u64::from(LENGTH), LENGTH);
+            assert!(found == content(write), "write {write}");
         }
     }
 }
@@ -83,10 +75,7 @@ fn a_full_disk_takes_writes_once_it_has_grown() {
         scene.grow(size_bytes);
         assert_eq!(scene.write_up_to(WRITES), Ok(()), "seed {seed}");
         // It would overwrite data if it still took the old place of the second superblock for its own.
-        scene
-            .cluster
-            .command(0, Command::Scrub(ScrubRequest::BeforeStop))
-            .unwrap();
+        scene.cluster.demand(0, Command::Scrub(ScrubRequest::BeforeStop));
         scene.cluster.run(Duration::from_secs(2));
         scene.crash_and_check();
     }

@@ -6,21 +6,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::ids::SnapshotId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{Command, DeviceId};
+use cairn_core::event::Command;
 use cairn_export::{Image, Region};
 use cairn_format::anchor::ANCHOR_OFFSETS;
 use cairn_format::chunk;
 use cairn_sim::cluster::{Cluster, Setup, checksums_of, commands};
 use cairn_sim::disk::SimDisk;
 
-use crate::common::{VOLUME, with_device, with_volume};
+use crate::common::{VOLUME, with_device};
 
 type Checksums = BTreeMap<u64, Option<u32>>;
 
 /// Writes blocks all over a volume, some of them twice, with two checkpoints in between.
 fn written(seed: u64) -> (Cluster, Checksums) {
-    let (mut cluster, spec) = with_volume(Setup::new(seed).with_small_disks(40), 4096, 3);
-    let (device, mut expected): (DeviceId, Checksums) = (cluster.open(0, &spec), Checksums::new());
+    let (mut cluster, _, device) = with_device(Setup::new(seed).with_small_disks(40), 4096, 3);
+    let mut expected: Checksums = Checksums::new();
     for write in 1..=60_u64 {
         let (lba, data): (u64, Bytes) = (write % 45 * 89, write.to_le_bytes().repeat(512).into());
         expected.insert(lba, Some(crc32c::crc32c(&data)));
@@ -91,9 +91,7 @@ fn the_loss_of_any_one_block_is_harmless_or_reported() {
 /// The state keeps blocks of the checkpoint and of the log behind it.
 #[test]
 fn a_state_that_was_received_is_read_with_its_snapshots() {
-    let mut setup: Setup = Setup::new(11);
-    (setup.limits.headers_kept_max, setup.limits.log_kept_max) = (64, 40);
-    let (mut cluster, spec, device) = with_device(setup, 4096, 3);
+    let (mut cluster, spec, device) = with_device(Setup::new(11).with_short_log(), 4096, 3);
     for write in 1..=300_u64 {
         let (lba, data): (u64, Bytes) = (
             if write < 30 { write * 100 } else { write % 50 * 20 },
@@ -101,12 +99,8 @@ fn a_state_that_was_received_is_read_with_its_snapshots() {
         );
         cluster.write(0, device, lba * BLOCK_BYTES, data);
         match write {
-            15 => drop(cluster.command(2, Command::Checkpoint).unwrap()),
-            20 | 100 => drop(
-                cluster
-                    .command(0, commands::create_snapshot(VOLUME, SnapshotId(write)))
-                    .unwrap(),
-            ),
+            15 => cluster.demand(2, Command::Checkpoint),
+            20 | 100 => cluster.demand(0, commands::create_snapshot(VOLUME, SnapshotId(write))),
             29 => cluster.kill(2),
             _ => {}
         }

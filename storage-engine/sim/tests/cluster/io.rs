@@ -9,7 +9,7 @@ use cairn_core::event::{Command, DeviceId};
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, SECOND, Setup, ops, read_bytes};
 
-use crate::common::{VOLUME, with_device, with_load, with_volume};
+use crate::common::{VOLUME, under_load, with_device, with_volume};
 
 const BLOCKS: u64 = 600;
 
@@ -94,15 +94,12 @@ fn a_volume_of_one_replica_works_and_survives_a_crash() {
     for _ in 0..50 {
         random_request(&mut cluster, 1, device, &mut model, &mut rng);
     }
-    let reply = cluster.call(1, device, ops::read(0, model.len() as u32));
-    assert!(read_bytes(reply) == model);
+    assert!(cluster.read(1, device, 0, model.len() as u32) == model);
 }
 
 #[test]
 fn five_replicas_work() {
-    let (mut cluster, mut load) = with_load(Setup::new(12).with_nodes(5), BLOCKS, 5);
-    load.open(&mut cluster, 3);
-    load.run(&mut cluster, SECOND);
+    let (mut cluster, mut load) = under_load(Setup::new(12).with_nodes(5), BLOCKS, 5, 3, SECOND);
     cluster.crash(0);
     cluster.crash(1);
     load.run(&mut cluster, 3 * SECOND);
@@ -126,8 +123,7 @@ fn many_long_writes_at_once_are_served() {
     });
     assert!(done, "16 writes of 1 MiB are not done within 20 s");
     for i in 0..16_u64 {
-        let bytes = cluster.read(0, device, i << 20, 1 << 20);
-        assert!(bytes.iter().all(|byte| *byte == i as u8 + 1));
+        cluster.assert_filled(0, device, i << 20, 1 << 20, i as u8 + 1);
     }
     cluster.quiesce(&spec);
 }
@@ -165,15 +161,11 @@ fn allocation_is_told_in_bytes() {
     cluster.write(0, device, 8192, vec![1; 4096]);
     let zero = ops::write_zeroes(12_288, 8192, true);
     cluster.perform(0, device, zero);
-    let ask = BlockOp::Status {
-        offset: 100,
-        length: 40_000,
-        extents_max: 16,
+    let mut extents_up_to = |most| match cluster.call(0, device, ops::status(100, 40_000, most)) {
+        Ok(BlockReply::Status(extents)) => extents,
+        other => panic!("no status: {other:?}"),
     };
-    let Ok(BlockReply::Status(extents)) = cluster.call(0, device, ask) else {
-        panic!("no status")
-    };
-    let got: Vec<(u64, Allocation)> = extents
+    let got: Vec<(u64, Allocation)> = extents_up_to(16)
         .iter()
         .map(|extent| (extent.length, extent.allocation))
         .collect();
@@ -185,15 +177,7 @@ fn allocation_is_told_in_bytes() {
         (hole, Allocation::Hole),
     ];
     assert_eq!(got, expected);
-    let ask = BlockOp::Status {
-        offset: 100,
-        length: 40_000,
-        extents_max: 1,
-    };
-    let Ok(BlockReply::Status(extents)) = cluster.call(0, device, ask) else {
-        panic!("no status")
-    };
-    assert_eq!(extents.len(), 1);
+    assert_eq!(extents_up_to(1).len(), 1);
 }
 
 #[test]
@@ -234,6 +218,5 @@ fn groups_come_and_go_and_repeating_it_is_harmless() {
         "a dropped replica is made anew under its number: {again:?}"
     );
     let device = cluster.open(1, &other);
-    let bytes = cluster.read(1, device, 0, 4096);
-    assert!(bytes.iter().all(|byte| *byte == 9));
+    cluster.assert_filled(1, device, 0, 4096, 9);
 }

@@ -7,11 +7,10 @@ use cairn_core::event::{Command, DeviceId};
 
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, ops, read_bytes};
 
-use crate::common::{VOLUME, with_load, with_volume};
+use crate::common::{VOLUME, with_load, with_volume, write_block};
 
 fn write_byte(cluster: &mut Cluster, node: usize, device: DeviceId, byte: u8, limit: Duration) -> bool {
-    let op = ops::write(0, vec![byte; 4096]);
-    match cluster.call_within(node, device, op, limit) {
+    match cluster.call_within(node, device, write_block(0, byte), limit) {
         Some(reply) => {
             assert_eq!(reply, Ok(BlockReply::Done));
             true
@@ -23,10 +22,7 @@ fn write_byte(cluster: &mut Cluster, node: usize, device: DeviceId, byte: u8, li
 /// A cluster whose leadership stays where it is unless somebody fails, a device on each node, and who leads. The first
 /// byte is 1.
 fn led(seed: u64, drift_ppm_max: u64) -> (Cluster, Vec<DeviceId>, [usize; 3]) {
-    let mut setup = Setup {
-        drift_ppm_max,
-        ..Setup::new(seed)
-    };
+    let mut setup = Setup::new(seed).with_drift(drift_ppm_max);
     setup.limits.move_leadership = false;
     let (mut cluster, spec) = with_volume(setup, 64, 3);
     let leader = cluster.leader(VOLUME).unwrap();
@@ -44,8 +40,7 @@ fn led(seed: u64, drift_ppm_max: u64) -> (Cluster, Vec<DeviceId>, [usize; 3]) {
 ///
 /// Gives how many reads it answered at all.
 fn never_stale(cluster: &mut Cluster, devices: &[DeviceId], old: usize, writer: usize) -> u64 {
-    let write = ops::write(0, vec![2; 4096]);
-    let tag = cluster.submit(writer, devices[writer], write);
+    let tag = cluster.submit(writer, devices[writer], write_block(0, 2));
     let mut asked = Vec::new();
     let end = cluster.now + 12 * SECOND;
     let mut acknowledged_at = None;
@@ -193,11 +188,7 @@ fn a_volume_that_was_just_made_changes_hands_at_once() {
 #[test]
 fn leadership_moves_under_load_without_a_stale_read() {
     for seed in 280..282 {
-        let setup = Setup {
-            drift_ppm_max: 20_000,
-            ..Setup::new(seed)
-        };
-        let (mut cluster, mut load) = with_load(setup, 64, 3);
+        let (mut cluster, mut load) = with_load(Setup::new(seed).with_drift(20_000), 64, 3);
         for node in 0..3 {
             load.open(&mut cluster, node);
             let reader = load.clients.last_mut().unwrap();

@@ -5,24 +5,25 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::BlockOp;
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::Core;
 use cairn_core::event::{
-    Command, CommandReply, DamageCounts, DeviceId, Effect, Event, GroupSpec, HistoryStep, Member, MemberChange,
-    ScrubReport, ScrubRequest, ScrubStatus,
+    Command, DamageCounts, DeviceId, Effect, Event, GroupSpec, HistoryStep, Member, MemberChange, ScrubReport,
+    ScrubRequest, ScrubStatus,
 };
 use cairn_core::time::Timestamp;
 use cairn_format::peer::{PeerMessage, WindowGrant};
-use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, disk_id};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, commands, disk_id, ops};
 
-use crate::common::{VOLUME, with_device};
+use crate::common::{VOLUME, read_blocks, scrub_status, with_device, write_blocks};
 use crate::members::newcomer;
 
+pub const FAST: Option<u64> = Some(1 << 30);
+pub const SURFACE_SCAN: ScrubRequest = ScrubRequest::BeginSurface { bytes_per_s: FAST };
+
 pub fn write(cluster: &mut Cluster, device: DeviceId, blocks: Range<u64>) {
-    let data = vec![5; ((blocks.end - blocks.start) * BLOCK_BYTES) as usize];
-    cluster.write(0, device, blocks.start * BLOCK_BYTES, data);
+    cluster.perform(0, device, write_blocks(blocks.start, blocks.end - blocks.start, 5));
     cluster.run(Duration::from_secs(1));
 }
 
@@ -31,22 +32,18 @@ pub fn rot(cluster: &mut Cluster, nodes: Range<usize>, lba: u64) {
 }
 
 pub fn scrub(cluster: &mut Cluster, node: usize) -> DamageCounts {
-    let bytes_per_s: Option<u64> = Some(1 << 30);
-    run_pass(cluster, node, ScrubRequest::Begin { bytes_per_s })
-        .unwrap()
-        .damage
+    let report: Option<ScrubReport> = run_pass(cluster, node, ScrubRequest::Begin { bytes_per_s: FAST });
+    report.unwrap().damage
 }
 
 /// Returns the report of the last whole pass.
 pub fn run_pass(cluster: &mut Cluster, node: usize, request: ScrubRequest) -> Option<ScrubReport> {
-    cluster.command(node, Command::Scrub(request)).unwrap();
+    cluster.demand(node, Command::Scrub(request));
     for _ in 0..3000 {
         cluster.run(Duration::from_millis(100));
-        if let Ok(CommandReply::Scrub(ScrubStatus {
-            running: None, last, ..
-        })) = cluster.command(node, Command::ScrubStatus)
-        {
-            return last.map(|(report, _)| report);
+        let status: ScrubStatus = scrub_status(cluster, node);
+        if status.running.is_none() {
+            return status.last.map(|(report, _)| report);
         }
     }
     panic!("the scrub does not end");
@@ -68,25 +65,28 @@ pub fn place(cluster: &Cluster, lba: u64) -> u64 {
     cluster.nodes[0].place_of(VOLUME, lba)
 }
 
+/// Makes the sector under a block unreadable on the first node.
+pub fn spoil(cluster: &mut Cluster, lba: u64) {
+    let place: u64 = place(cluster, lba);
+    cluster.nodes[0].disk.spoil(place);
+}
+
 pub fn is_readable(cluster: &mut Cluster, device: DeviceId, lba: u64) -> bool {
-    let (offset, length): (u64, u32) = (lba * BLOCK_BYTES, BLOCK_SIZE);
-    cluster.call(0, device, BlockOp::Read { offset, length }).is_ok()
+    cluster.call(0, device, read_blocks(lba, 1)).is_ok()
 }
 
 #[test]
 fn a_revert_that_met_a_read_error_is_repaired_from_its_snapshot() {
     let (mut cluster, spec, device) = sole_replica();
     let (group, snapshot, target): (GroupId, SnapshotId, SnapshotId) = (VOLUME, SnapshotId(2), SnapshotId(1));
-    cluster.command(0, commands::create_snapshot(group, target)).unwrap();
+    cluster.demand(0, commands::create_snapshot(group, target));
     let unreadable: u64 = place(&cluster, 1);
     cluster.write(0, device, BLOCK_BYTES, vec![6; BLOCK_SIZE as usize]);
     cluster.close(0, device);
     cluster.run(Duration::from_secs(1));
     cluster.nodes[0].disk.spoil(unreadable);
-    cluster.command(0, commands::detach(&spec, true)).unwrap();
-    cluster
-        .command(0, Command::History(group, HistoryStep::Revert { snapshot, target }))
-        .unwrap();
+    cluster.demand(0, commands::detach(&spec, true));
+    cluster.demand(0, Command::History(group, HistoryStep::Revert { snapshot, target }));
     cluster.run(Duration::from_secs(6));
     let device: DeviceId = cluster.open(0, &spec);
     assert!(!is_readable(&mut cluster, device, 1));
@@ -103,8 +103,8 @@ fn a_requested_scrub_reads_what_the_periodic_one_has_passed() {
     firsts().for_each(|first| write(&mut cluster, device, first..first + 250));
     let is_under_way = |_| {
         cluster.run(Duration::from_millis(100));
-        let status = cluster.command(0, Command::ScrubStatus);
-        matches!(status, Ok(CommandReply::Scrub(ScrubStatus { running: Some(pass), .. })) if pass.blocks > 250)
+        let running = scrub_status(&mut cluster, 0).running;
+        running.is_some_and(|pass| pass.blocks > 250)
     };
     assert!((0..6000).any(is_under_way));
     firsts().for_each(|lba| rot(&mut cluster, 0..1, lba));
@@ -213,8 +213,8 @@ fn a_scrub_repairs_the_commands_of_the_meta_group() {
     cluster.create_group(group, 0, 3);
     let leader: usize = cluster.await_leader(group, Duration::from_secs(10));
     let (applied, data): (LogIndex, Bytes) = (LogIndex(0), vec![0xA7; BLOCK_SIZE as usize].into());
-    cluster.command(leader, Command::StartApply { group, applied }).unwrap();
-    cluster.command(leader, commands::propose(data.clone())).unwrap();
+    cluster.demand(leader, Command::StartApply { group, applied });
+    cluster.demand(leader, commands::propose(data.clone()));
     cluster.run(Duration::from_secs(1));
     let node = &mut cluster.nodes[leader];
     let mut offsets = (node.config.geometry.segment_offset(0)..).step_by(BLOCK_SIZE as usize);
@@ -233,17 +233,11 @@ fn a_bad_sector_in_the_last_free_segments_does_not_fail_the_disk_and_is_cleared_
     let firsts = || (0..BLOCKS).step_by(256);
     firsts().for_each(|first| write(&mut cluster, device, first..first + 256));
     // Collection waits for these blocks, so the overwrites use up the free segments.
-    firsts().for_each(|first| {
-        let place: u64 = place(&cluster, first + 255);
-        cluster.nodes[0].disk.spoil(place);
-    });
+    firsts().for_each(|first| spoil(&mut cluster, first + 255));
     let mut parts = (0..6).flat_map(|part| firsts().map(move |first| first + part % 3 * 85));
     let has_stalled: bool = parts.any(|first| {
-        let (offset, data): (u64, Bytes) = (first * BLOCK_BYTES, vec![6; 85 << 12].into());
-        let timeout: Duration = Duration::from_secs(2);
-        cluster
-            .call_within(0, device, BlockOp::Write { offset, data }, timeout)
-            .is_none()
+        let reply = cluster.call_within(0, device, write_blocks(first, 85, 6), Duration::from_secs(2));
+        reply.is_none()
     });
     assert!(has_stalled);
     let geometry = cluster.nodes[0].config.geometry;
@@ -259,10 +253,8 @@ fn a_bad_sector_in_the_last_free_segments_does_not_fail_the_disk_and_is_cleared_
     // A checkpoint may free a segment meanwhile, for which a bad one is exchanged.
     assert!([lost, lost + 1].contains(&damage.unrepairable), "{damage:?}");
     assert_eq!(cluster.nodes[0].is_startable, Some(true));
-    let bytes_per_s: Option<u64> = Some(1 << 30);
-    run_pass(&mut cluster, 0, ScrubRequest::BeginSurface { bytes_per_s });
-    let (offset, length): (u64, u64) = (0, BLOCKS * BLOCK_BYTES);
-    cluster.perform(0, device, BlockOp::Trim { offset, length });
+    run_pass(&mut cluster, 0, SURFACE_SCAN);
+    cluster.perform(0, device, ops::trim(0, BLOCKS * BLOCK_BYTES));
     cluster.run(Duration::from_secs(20));
     let is_bad = |segment: &u32| {
         let last: u64 = geometry.segment_end(*segment) - BLOCK_BYTES;
@@ -285,7 +277,7 @@ fn a_learner_that_waits_at_a_corrupt_block_is_not_promoted() {
     let learner: Member = newcomer(4, 3);
     cluster.make_replica(3, &spec, learner.replica).unwrap();
     let change = |change: MemberChange| Command::ChangeMembers { group: VOLUME, change };
-    cluster.command(0, change(MemberChange::AddLearner(learner))).unwrap();
+    cluster.demand(0, change(MemberChange::AddLearner(learner)));
     for _ in 0..30 {
         cluster.run(Duration::from_millis(300));
         assert!(

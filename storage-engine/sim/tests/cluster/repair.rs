@@ -2,33 +2,24 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use cairn_api::block::{BlockError, BlockOp};
+use cairn_api::block::BlockError;
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
-use cairn_core::event::{Command, CommandReply, DamageCounts, DeviceId, GroupSpec};
+use cairn_core::event::{DamageCounts, DeviceId, GroupSpec};
 use cairn_core::map::MapRun;
 
 use cairn_history::content::{self, SECTOR};
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, ops, read_bytes};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, read_bytes};
 
-use crate::common::{VOLUME, with_device, with_load};
+use crate::common::{VOLUME, read_blocks, under_load, with_device, with_load, write_blocks};
 
 const BLOCKS: u64 = 600;
-
-fn write(first: u64, blocks: u64, byte: u8) -> BlockOp {
-    ops::write(first * BLOCK_BYTES, vec![byte; (blocks * BLOCK_BYTES) as usize])
-}
-
-fn read(first: u64, blocks: u64) -> BlockOp {
-    ops::read(first * BLOCK_BYTES, blocks as u32 * BLOCK_SIZE)
-}
 
 /// A volume on three nodes whose blocks 0 to 63 hold fives, with a device on node 0, which leads.
 fn volume(seed: u64) -> (Cluster, GroupSpec, DeviceId) {
     let (mut cluster, spec, device) = with_device(Setup::new(seed), BLOCKS, 3);
-    cluster.perform(0, device, write(0, 64, 5));
+    cluster.perform(0, device, write_blocks(0, 64, 5));
     let is_led_here = cluster.run_until(Duration::from_secs(10), |cluster| cluster.leader(VOLUME) == Some(0));
     assert!(is_led_here, "leadership does not move to the consumer");
     // Long enough for every follower to have applied it, and for the log to have vouched for it.
@@ -68,8 +59,7 @@ fn counts(found: u64, repaired: u64, unrepairable: u64) -> DamageCounts {
 }
 
 fn reads_as(cluster: &mut Cluster, device: DeviceId, first: u64, blocks: u64, byte: u8) {
-    let bytes = read_bytes(cluster.call(0, device, read(first, blocks)));
-    assert!(bytes.iter().all(|found| *found == byte), "wrong data");
+    cluster.assert_filled(0, device, first * BLOCK_BYTES, blocks as u32 * BLOCK_SIZE, byte);
 }
 
 #[test]
@@ -120,26 +110,27 @@ fn a_block_that_all_have_lost_is_an_error_and_never_data() {
     for node in 0..3 {
         rot(&mut cluster, node, 7);
     }
-    let reply = cluster.call(0, device, read(0, 16));
+    let reply = cluster.call(0, device, read_blocks(0, 16));
     let Err(BlockError::Io(words)) = reply else {
         panic!("{reply:?}")
     };
     assert!(words.contains("block 7 "), "{words}");
     reads_as(&mut cluster, device, 0, 7, 5);
     reads_as(&mut cluster, device, 8, 56, 5);
-    assert!(cluster.call(0, device, read(7, 1)).is_err());
+    assert!(cluster.call(0, device, read_blocks(7, 1)).is_err());
     assert_eq!(damage(&mut cluster, 0), counts(1, 0, 1), "counted once");
     // What is overwritten is intact again.
-    cluster.perform(0, device, write(7, 1, 6));
+    cluster.perform(0, device, write_blocks(7, 1, 6));
     reads_as(&mut cluster, device, 7, 1, 6);
 }
 
 #[test]
 fn a_group_of_one_has_nobody_to_ask() {
     let (mut cluster, _, device) = with_device(Setup::new(604), BLOCKS, 1);
-    cluster.perform(0, device, write(0, 16, 5));
+    cluster.perform(0, device, write_blocks(0, 16, 5));
     rot(&mut cluster, 0, 7);
-    assert!(matches!(cluster.call(0, device, read(0, 16)), Err(BlockError::Io(_))));
+    let reply = cluster.call(0, device, read_blocks(0, 16));
+    assert!(matches!(reply, Err(BlockError::Io(_))), "{reply:?}");
     reads_as(&mut cluster, device, 8, 8, 5);
 }
 
@@ -152,7 +143,7 @@ fn a_reader_waits_while_the_only_good_copy_is_stopped() {
         cluster.crash(2);
         cluster.pause(1, stopped);
         let resumed = cluster.now + stopped;
-        let tag = cluster.submit(0, device, read(0, 64));
+        let tag = cluster.submit(0, device, read_blocks(0, 64));
         let replied = cluster.await_reply(0, device, tag, Duration::from_secs(30));
         assert!(replied && cluster.now >= resumed);
         let bytes = read_bytes(cluster.take_reply(0, device, tag).unwrap());
@@ -171,7 +162,7 @@ fn after_a_while_an_absent_member_is_waited_for_no_longer() {
     rot(&mut cluster, 1, 7);
     cluster.crash(2);
     let begun = cluster.now;
-    let reply = cluster.call(0, device, read(7, 1));
+    let reply = cluster.call(0, device, read_blocks(7, 1));
     assert!(matches!(reply, Err(BlockError::Io(_))), "{reply:?}");
     let waited = cluster.now - begun;
     assert!((20 * SECOND..25 * SECOND).contains(&waited), "{waited} ns");
@@ -187,10 +178,10 @@ fn a_write_back_waits_for_the_log_to_vouch_for_its_frame() {
     // Rot in the very last durable frame, noticed at once: the repair must not touch what recovery would look at.
     for seed in 610..620 {
         let (mut cluster, _, device) = volume(seed);
-        cluster.perform(0, device, write(100, 8, 9));
+        cluster.perform(0, device, write_blocks(100, 8, 9));
         // With the next write the peers hear that the first one is committed; its frame, which vouches here, takes long.
         cluster.nodes[0].write_latency = Some((40 * MILLISECOND, 40 * MILLISECOND));
-        cluster.submit(0, device, write(200, 1, 1));
+        cluster.submit(0, device, write_blocks(200, 1, 1));
         cluster.run(Duration::from_millis(2));
         cluster.nodes[0].write_latency = None;
         rot(&mut cluster, 0, 103);
@@ -210,14 +201,13 @@ fn a_write_back_waits_for_the_log_to_vouch_for_its_frame() {
 #[test]
 fn rot_and_bad_sectors_under_load_are_never_seen() {
     for seed in 620..626 {
-        let (mut cluster, mut load) = with_load(Setup::new(seed), BLOCKS, 3);
+        let (mut cluster, mut load) = under_load(Setup::new(seed), BLOCKS, 3, 0, SECOND);
         let mut rng = Rng::new(seed);
-        load.open(&mut cluster, 0);
-        load.run(&mut cluster, SECOND);
         for _ in 0..20 {
             // Never two replicas of the same block: each round is repaired by a reading of everything.
             let node = rng.pick(3);
-            spoil_some(&mut cluster, node, &mut rng);
+            let places = mapped(&cluster, node);
+            spoil_some(&mut cluster, node, &places, &mut rng);
             load.run(&mut cluster, 200 * MILLISECOND);
             load.drain(&mut cluster, 20 * SECOND);
             if cluster.leader(VOLUME) == Some(node) {
@@ -234,27 +224,29 @@ fn rot_and_bad_sectors_under_load_are_never_seen() {
     }
 }
 
-/// Flips bits in some of a node's mapped blocks, and makes others unreadable.
-fn spoil_some(cluster: &mut Cluster, node: usize, rng: &mut Rng) {
-    for offset in mapped(cluster, node) {
+/// Flips bits at some of these places of a node's disk, and makes others unreadable. Returns how many it has harmed.
+fn spoil_some(cluster: &mut Cluster, node: usize, places: &[u64], rng: &mut Rng) -> usize {
+    let mut spoilt = 0;
+    for offset in places {
         match rng.below(40) {
-            0 => assert!(cluster.nodes[node].disk.rot(offset)),
-            1 => cluster.nodes[node].disk.spoil(offset),
-            _ => {}
+            0 => assert!(cluster.nodes[node].disk.rot(*offset)),
+            1 => cluster.nodes[node].disk.spoil(*offset),
+            _ => continue,
         }
+        spoilt += 1;
     }
+    spoilt
 }
 
 #[test]
 fn power_cuts_in_the_middle_of_repairs_do_no_harm() {
     for seed in 630..642 {
-        let (mut cluster, mut load) = with_load(Setup::new(seed), BLOCKS, 3);
+        let (mut cluster, mut load) = under_load(Setup::new(seed), BLOCKS, 3, 0, SECOND);
         let mut rng = Rng::new(seed);
-        load.open(&mut cluster, 0);
-        load.run(&mut cluster, SECOND);
         load.drain(&mut cluster, 20 * SECOND);
         let Some(leader) = cluster.leader(VOLUME) else { continue };
-        spoil_some(&mut cluster, leader, &mut rng);
+        let places = mapped(&cluster, leader);
+        spoil_some(&mut cluster, leader, &places, &mut rng);
         // Frames that follow vouch for those that were spoilt, or recovery would rightly take the last one for torn.
         load.mix.write = 90;
         load.run(&mut cluster, 150 * MILLISECOND);
@@ -297,10 +289,7 @@ fn payload_places(cluster: &Cluster, node: usize) -> Vec<u64> {
 #[test]
 fn a_follower_catches_up_from_a_leader_whose_old_entries_have_rotted() {
     for seed in 650..653 {
-        let mut setup = Setup {
-            disk_bytes: 4 << 30,
-            ..Setup::new(seed)
-        };
+        let mut setup = Setup::new(seed).with_disks(4096);
         // Most entries are then to be looked up on the disk, at the leader and at the peer that helps out.
         setup.limits.headers_kept_max = 64;
         // No checkpoint cuts the log while the follower is away.
@@ -315,15 +304,7 @@ fn a_follower_catches_up_from_a_leader_whose_old_entries_have_rotted() {
         load.drain(&mut cluster, 20 * SECOND);
         let leader = cluster.leader(VOLUME).unwrap();
         let places = payload_places(&cluster, leader);
-        let mut spoilt = 0;
-        for offset in &places {
-            match rng.below(40) {
-                0 => assert!(cluster.nodes[leader].disk.rot(*offset)),
-                1 => cluster.nodes[leader].disk.spoil(*offset),
-                _ => continue,
-            }
-            spoilt += 1;
-        }
+        let spoilt = spoil_some(&mut cluster, leader, &places, &mut rng);
         assert!(spoilt > 20, "only {spoilt} blocks of {} spoilt", places.len());
         cluster.start(2);
         load.run(&mut cluster, SECOND);
@@ -349,10 +330,7 @@ fn a_meta_replica_fetches_commands_that_its_disk_has_lost() {
     }
     let leader = cluster.await_leader(GroupId::META, Duration::from_secs(10));
     for i in 0..20_u8 {
-        let group = GroupId::META;
-        let data = Bytes::from(vec![0xA0 + i; 6000]);
-        let reply = cluster.command(leader, Command::Propose { group, data });
-        assert!(matches!(reply, Ok(CommandReply::Committed(_))), "{reply:?}");
+        cluster.commit(leader, commands::propose(vec![0xA0 + i; 6000]));
     }
     cluster.run(Duration::from_secs(1));
     let victim = (leader + 1) % 3;

@@ -11,11 +11,13 @@ use cairn_api::block::{Allocation, BlockError, BlockOp, BlockReply, Tag};
 use cairn_api::client::ClientId;
 use cairn_api::holder::Holder;
 use cairn_api::units::{BLOCK_BYTES, Lba};
-use cairn_core::event::{Base, CHUNK_BLOCKS, Command, CommandReply, DeviceId, GroupSpec, RestoreStep, Supplied};
+use cairn_core::event::{
+    Base, CHUNK_BLOCKS, Command, CommandError, CommandReply, DeviceId, GroupSpec, RestoreStep, Supplied,
+};
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, Setup, ops, read_bytes};
 
-use crate::common::VOLUME;
+use crate::common::{VOLUME, read_blocks};
 
 const CHUNKS: u64 = 96;
 const BLOCKS: u64 = CHUNKS * CHUNK_BLOCKS;
@@ -46,11 +48,9 @@ fn supply(chunk: u64, with_zeros: bool) -> RestoreStep {
     RestoreStep::Supply(firsts.map(piece).collect())
 }
 
-const fn read(blocks: &Range<u64>) -> BlockOp {
-    ops::read(
-        blocks.start * BLOCK_BYTES,
-        ((blocks.end - blocks.start) * BLOCK_BYTES) as u32,
-    )
+const fn complete(below: u64, generation: u64) -> RestoreStep {
+    let below: Lba = Lba(below);
+    RestoreStep::Complete { below, generation }
 }
 
 struct World {
@@ -64,8 +64,7 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut setup = Setup::new(seed).with_nodes(4);
-        (setup.limits.headers_kept_max, setup.limits.log_kept_max) = (64, 40);
+        let mut setup = Setup::new(seed).with_nodes(4).with_short_log();
         if seed.is_multiple_of(2) {
             setup.limits.map_bytes_max = 8 << 10;
         }
@@ -86,14 +85,17 @@ impl World {
         }
     }
 
+    /// Asks the leader once.
+    fn try_step(&mut self, step: RestoreStep) -> Result<CommandReply, CommandError> {
+        let leader: usize = self.cluster.await_leader(VOLUME, Duration::from_secs(30));
+        self.cluster.command(leader, Command::Restore(VOLUME, step))
+    }
+
     /// A worker's step, until it is done.
     fn ask(&mut self, step: &RestoreStep) -> CommandReply {
         let attempt = |_| {
             self.cluster.run(Duration::from_millis(5));
-            let leader: usize = self.cluster.await_leader(VOLUME, Duration::from_secs(30));
-            self.cluster
-                .command(leader, Command::Restore(VOLUME, step.clone()))
-                .ok()
+            self.try_step(step.clone()).ok()
         };
         (0..5000).find_map(attempt).expect("a step is done")
     }
@@ -112,7 +114,8 @@ impl World {
     }
 
     fn check(&mut self, blocks: Range<u64>) {
-        let tag: Tag = self.cluster.submit(CLIENT, self.device, read(&blocks));
+        let read: BlockOp = read_blocks(blocks.start, blocks.end - blocks.start);
+        let tag: Tag = self.cluster.submit(CLIENT, self.device, read);
         let expected: Bytes = content(blocks.clone().map(|block| self.expected[block as usize]));
         assert!(
             read_bytes(Ok(self.reply(tag))) == expected,
@@ -169,10 +172,7 @@ fn what_is_fetched_never_replaces_what_was_written_or_trimmed() {
             world.check(blocks);
             world.ask(&supply(chunk, false));
             if chunk % 8 == 7 {
-                world.ask(&RestoreStep::Complete {
-                    below: Lba((chunk + 1) * CHUNK_BLOCKS),
-                    generation: 0,
-                });
+                world.ask(&complete((chunk + 1) * CHUNK_BLOCKS, 0));
             }
         }
         (0..10).for_each(|_| world.race());
@@ -189,18 +189,14 @@ fn what_is_fetched_never_replaces_what_was_written_or_trimmed() {
 #[test]
 fn what_is_missing_is_never_taken_for_zeros() {
     let mut world = World::new(1);
-    let status = BlockOp::Status {
-        offset: 0,
-        length: BLOCKS * BLOCK_BYTES,
-        extents_max: 9,
-    };
+    let status = ops::status(0, BLOCKS * BLOCK_BYTES, 9);
     let told = world.cluster.call(CLIENT, world.device, status);
     assert!(
         matches!(&told, Ok(BlockReply::Status(extents)) if extents.len() == 1 && extents[0].allocation == Allocation::Data),
         "{told:?}"
     );
 
-    let tag: Tag = world.cluster.submit(CLIENT, world.device, read(&(70..71)));
+    let tag: Tag = world.cluster.submit(CLIENT, world.device, read_blocks(70, 1));
     world.cluster.run(Duration::from_secs(100));
     assert_eq!(world.cluster.take_reply(CLIENT, world.device, tag), None);
     assert_eq!(world.ask(&RestoreStep::Wanted), CommandReply::Wanted(vec![1]));
@@ -218,7 +214,7 @@ fn what_is_missing_is_never_taken_for_zeros() {
     world.reply(tag);
     world.check(240..241);
 
-    world.cluster.submit(CLIENT, world.device, read(&(700..701)));
+    world.cluster.submit(CLIENT, world.device, read_blocks(700, 1));
     world.cluster.close(CLIENT, world.device);
     for wanted in [vec![10], vec![]] {
         world.cluster.run(Duration::from_secs(2));
@@ -240,16 +236,12 @@ fn what_the_backup_lacks_fails_on_every_replica_unless_a_client_has_written_it()
     let mark = |standby: Option<Holder>| RestoreStep::MarkLost { blocks: 8..11, standby };
     world.ask(&mark(None));
     world.ask(&supply(0, true));
-    world.ask(&RestoreStep::Complete {
-        below: Lba(BLOCKS),
-        generation: 0,
-    });
-    let leader: usize = world.cluster.await_leader(VOLUME, Duration::from_secs(30));
-    let stranger: Command = Command::Restore(VOLUME, mark(Some(ClientId::standby(1).into())));
-    world.cluster.command(leader, stranger).unwrap_err();
+    world.ask(&complete(BLOCKS, 0));
+    let stranger: RestoreStep = mark(Some(ClientId::standby(1).into()));
+    world.try_step(stranger).unwrap_err();
     [0..8, 9..10, 11..64].into_iter().for_each(|blocks| world.check(blocks));
     for block in [8, 10] {
-        let reply = world.cluster.call(CLIENT, world.device, read(&(block..block + 1)));
+        let reply = world.cluster.call(CLIENT, world.device, read_blocks(block, 1));
         assert!(matches!(reply, Err(BlockError::Io(_))), "{reply:?}");
     }
     for node in world.cluster.quiesce(&world.spec) {
@@ -261,14 +253,6 @@ fn what_the_backup_lacks_fails_on_every_replica_unless_a_client_has_written_it()
 fn progress_of_another_generation_makes_no_zeros() {
     let mut world: World = World::new(1);
     world.ask(&supply(0, false));
-    let leader: usize = world.cluster.await_leader(VOLUME, Duration::from_secs(30));
-    let step: RestoreStep = RestoreStep::Complete {
-        below: Lba(BLOCKS),
-        generation: 1,
-    };
-    world
-        .cluster
-        .command(leader, Command::Restore(VOLUME, step))
-        .unwrap_err();
+    world.try_step(complete(BLOCKS, 1)).unwrap_err();
     world.check(60..80);
 }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::config::ScrubSettings;
-use cairn_core::event::{Command, CommandReply, DamageCounts, ScrubReport, ScrubRequest, ScrubStatus};
-use cairn_sim::cluster::{Cluster, Setup};
+use cairn_core::event::{Command, DamageCounts, ScrubReport, ScrubRequest};
+use cairn_sim::cluster::{Cluster, Setup, commands};
+
+use crate::common::{scrub_status, write_blocks};
 
 const SIZES: [u64; 3] = [600, 3000, 40];
 /// In all volumes together.
@@ -31,9 +32,7 @@ fn cluster_with(scrub: ScrubSettings) -> Cluster {
             _ => &[(0, 40)],
         };
         for (first, count) in places {
-            let data = Bytes::from(vec![number as u8 + 1; (count * BLOCK_BYTES) as usize]);
-            let offset = first * BLOCK_BYTES;
-            cluster.write(0, device, offset, data);
+            cluster.perform(0, device, write_blocks(*first, *count, number as u8 + 1));
         }
         cluster.close(0, device);
     }
@@ -51,30 +50,24 @@ fn quiet() -> Cluster {
 }
 
 fn begin(cluster: &mut Cluster, node: usize, bytes_per_s: u64) {
-    let bytes_per_s = Some(bytes_per_s);
-    cluster.execute(node, Command::Scrub(ScrubRequest::Begin { bytes_per_s }));
-}
-
-fn status(cluster: &mut Cluster, node: usize) -> ScrubStatus {
-    match cluster.command(node, Command::ScrubStatus) {
-        Ok(CommandReply::Scrub(status)) => status,
-        other => panic!("{other:?}"),
-    }
+    cluster.execute(node, commands::scrub(Some(bytes_per_s)));
 }
 
 /// Waits until no pass goes on, and tells of the last.
 fn finished(cluster: &mut Cluster, node: usize) -> ScrubReport {
     for _ in 0..600 {
-        let ScrubStatus {
-            running: None, last, ..
-        } = status(cluster, node)
-        else {
-            cluster.run(Duration::from_millis(100));
-            continue;
-        };
-        return last.expect("no pass has ended").0;
+        let status = scrub_status(cluster, node);
+        if status.running.is_none() {
+            return status.last.expect("no pass has ended").0;
+        }
+        cluster.run(Duration::from_millis(100));
     }
-    panic!("the pass does not end: {:?}", status(cluster, node));
+    panic!("the pass does not end: {:?}", scrub_status(cluster, node));
+}
+
+fn pass(cluster: &mut Cluster, node: usize, bytes_per_s: u64) -> ScrubReport {
+    begin(cluster, node, bytes_per_s);
+    finished(cluster, node)
 }
 
 #[test]
@@ -83,8 +76,7 @@ fn a_pass_reads_every_block_once_wherever_it_begins() {
     // Each begins at another place, drawn at random.
     for _ in 0..24 {
         for node in 0..3 {
-            begin(&mut cluster, node, 1 << 30);
-            let report = finished(&mut cluster, node);
+            let report = pass(&mut cluster, node, 1 << 30);
             // The stretch in which it began may be read from its middle, and then whole.
             assert!((WRITTEN..WRITTEN + 64).contains(&report.blocks), "{report:?}");
             assert_eq!(report.damage, DamageCounts::default());
@@ -100,8 +92,7 @@ const LOG_BLOCKS: u64 = 7 * 16 + 2 + 255 + 3 * 1023 + 256;
 fn the_pace_is_kept() {
     let mut cluster = quiet();
     for mib_per_s in [1, 2] {
-        begin(&mut cluster, 1, mib_per_s << 20);
-        let report = finished(&mut cluster, 1);
+        let report = pass(&mut cluster, 1, mib_per_s << 20);
         let expected = (report.blocks + LOG_BLOCKS) as f64 * BLOCK_BYTES as f64 / (mib_per_s << 20) as f64;
         let took = report.took.as_secs_f64();
         assert!((took / expected - 1.0).abs() < 0.05, "{took} s instead of {expected} s");
@@ -114,24 +105,18 @@ fn rot_is_repaired_though_nobody_reads() {
     for (number, lba) in [(0, 9), (1, 255), (1, 1256), (2, 39)] {
         cluster.nodes[2].rot_block(volume(number), lba);
     }
-    begin(&mut cluster, 2, 1 << 30);
-    let report = finished(&mut cluster, 2);
+    let report = pass(&mut cluster, 2, 1 << 30);
     assert_eq!((report.damage.found, report.damage.unrepairable), (4, 0));
     cluster.run(Duration::from_secs(1));
-    begin(&mut cluster, 2, 1 << 30);
-    assert_eq!(
-        finished(&mut cluster, 2).damage,
-        DamageCounts::default(),
-        "it was written back"
-    );
+    let again = pass(&mut cluster, 2, 1 << 30);
+    assert_eq!(again.damage, DamageCounts::default(), "it was written back");
 }
 
 #[test]
 fn what_nobody_has_is_counted_and_passed_over() {
     let mut cluster = quiet();
     (0..3).for_each(|node| cluster.nodes[node].rot_block(volume(1), 1300));
-    begin(&mut cluster, 0, 1 << 30);
-    let report = finished(&mut cluster, 0);
+    let report = pass(&mut cluster, 0, 1 << 30);
     assert_eq!((report.damage.found, report.damage.unrepairable), (1, 1));
     assert!(report.blocks >= WRITTEN, "the rest was read all the same");
 }
@@ -145,7 +130,7 @@ fn a_pass_waits_for_a_peer_that_is_away() {
     begin(&mut cluster, 0, 1 << 30);
     cluster.run(Duration::from_secs(5));
     assert!(
-        status(&mut cluster, 0).running.is_some(),
+        scrub_status(&mut cluster, 0).running.is_some(),
         "somebody may come back who has it"
     );
     cluster.start(1);
@@ -161,10 +146,10 @@ fn passes_begin_automatically_and_can_be_stopped() {
         every,
     });
     cluster.run(Duration::from_secs(20));
-    let first = status(&mut cluster, 0);
+    let first = scrub_status(&mut cluster, 0);
     assert!(first.running.is_some(), "{first:?}");
     cluster.execute(0, Command::Scrub(ScrubRequest::Stop));
-    let stopped = status(&mut cluster, 0);
+    let stopped = scrub_status(&mut cluster, 0);
     assert_eq!((stopped.running, stopped.last), (None, None));
     assert!(
         stopped
@@ -172,11 +157,10 @@ fn passes_begin_automatically_and_can_be_stopped() {
             .is_some_and(|next| next > Duration::ZERO && next < every)
     );
     cluster.run(every);
-    let again = status(&mut cluster, 0);
+    let again = scrub_status(&mut cluster, 0);
     assert!(again.running.is_some() || again.last.is_some(), "{again:?}");
     // What was being read for the first one is nobody's: the next one is whole.
-    begin(&mut cluster, 0, 1 << 30);
-    assert!(finished(&mut cluster, 0).blocks >= WRITTEN);
+    assert!(pass(&mut cluster, 0, 1 << 30).blocks >= WRITTEN);
 }
 
 #[test]
@@ -188,7 +172,7 @@ fn a_volume_that_goes_takes_nothing_of_the_pass_with_it() {
     begin(&mut cluster, 0, 1 << 30);
     // In the middle of a repair that cannot end.
     cluster.run(Duration::from_secs(2));
-    assert!(status(&mut cluster, 0).running.is_some());
+    assert!(scrub_status(&mut cluster, 0).running.is_some());
     cluster.execute(0, Command::DropGroup(volume(1)));
     let report = finished(&mut cluster, 0);
     assert!(report.blocks < WRITTEN, "{report:?}");
@@ -210,8 +194,7 @@ fn single_blocks_count_for_more_than_they_are() {
     cluster.nodes[2].rot_block(volume(number), 100);
     (0..3).for_each(|node| cluster.nodes[node].rot_block(volume(number), 102));
     cluster.nodes[2].rot_block(volume(number), 106);
-    begin(&mut cluster, 2, 1 << 20);
-    let report = finished(&mut cluster, 2);
+    let report = pass(&mut cluster, 2, 1 << 20);
     assert_eq!((report.damage.found, report.damage.unrepairable), (3, 1));
     assert!(
         (WRITTEN + singles..WRITTEN + singles + 64).contains(&report.blocks),

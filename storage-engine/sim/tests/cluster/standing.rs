@@ -7,24 +7,16 @@ use cairn_api::client::ClientId;
 use cairn_api::ids::{LogIndex, ReplicaId, SnapshotId};
 use cairn_core::event::{
     Account, Admission, AttachmentChange, Command, CommandError, CommandReply, DeviceId, GroupSpec, HistoryStep,
-    Inquiry, MemberChange, Salvage, Since, Standing,
+    Inquiry, Since, Standing,
 };
-use cairn_sim::cluster::{Cluster, Setup, commands, node_id, ops, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, commands, node_id, ops};
 
-use crate::common::{VOLUME, with_volume};
+use crate::common::{VOLUME, with_volume, write_block};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const READ: BlockOp = ops::read(0, 4096);
-const STATUS: BlockOp = BlockOp::Status {
-    offset: 0,
-    length: 4096,
-    extents_max: 1,
-};
+const STATUS: BlockOp = ops::status(0, 4096, 1);
 const TRIM: BlockOp = ops::trim(0, 4096);
-
-fn write(byte: u8) -> BlockOp {
-    ops::write(0, vec![byte; 4096])
-}
 
 const fn deleted_at(revision: u64) -> Standing {
     Standing {
@@ -42,9 +34,7 @@ struct World {
 impl World {
     /// The volume's first block holds 1.
     fn new(seed: u64) -> Self {
-        let mut setup = Setup::new(seed);
-        (setup.limits.headers_kept_max, setup.limits.log_kept_max) = (64, 40);
-        let (cluster, spec) = with_volume(setup, 256, 3);
+        let (cluster, spec) = with_volume(Setup::new(seed).with_short_log(), 256, 3);
         let mut world = Self { cluster, spec };
         world.fill(1, 1);
         world
@@ -53,7 +43,7 @@ impl World {
     fn fill(&mut self, byte: u8, times: usize) {
         let device = self.cluster.open(0, &self.spec);
         for _ in 0..times {
-            self.cluster.perform(0, device, write(byte));
+            self.cluster.perform(0, device, write_block(0, byte));
             self.cluster.run(Duration::from_millis(10));
         }
         self.cluster.close(0, device);
@@ -100,11 +90,11 @@ impl World {
 
     fn on_leader(&mut self, command: Command) {
         let leader = self.cluster.await_leader(VOLUME, TIMEOUT);
-        self.cluster.command(leader, command).unwrap();
+        self.cluster.demand(leader, command);
     }
 
     fn holds(&mut self, node: usize, device: DeviceId, byte: u8) {
-        assert_eq!(read_bytes(self.cluster.call(node, device, READ)), [byte; 4096][..]);
+        self.cluster.assert_filled(node, device, 0, 4096, byte);
     }
 
     fn refuses(&mut self, node: usize, device: DeviceId, op: BlockOp) {
@@ -119,7 +109,7 @@ impl World {
     fn ends_connections(&mut self, byte: u8, replace: impl FnOnce(&mut Self)) {
         let unaligned = ops::write(7, vec![9]);
         // A refusal ends all connections that are as old, so each is younger than those before it.
-        let ops = [write(9), READ, STATUS, unaligned, TRIM];
+        let ops = [write_block(0, 9), READ, STATUS, unaligned, TRIM];
         let older = Vec::from_iter(
             ops.into_iter()
                 .zip(5..)
@@ -142,7 +132,7 @@ impl World {
             self.holds(node, device, byte);
         }
         let device = self.open(1, 10);
-        self.cluster.perform(1, device, write(8));
+        self.cluster.perform(1, device, write_block(0, 8));
     }
 }
 
@@ -168,10 +158,7 @@ fn a_revert_ends_older_connections() {
 fn a_fence_ends_connections_only_if_a_round_follows() {
     let mut world = World::new(3);
     let worker = ClientId::standby(7);
-    let hand = |world: &mut World, change| {
-        let spec = world.spec.clone();
-        world.cluster.command(0, Command::Attach { spec, change }).unwrap();
-    };
+    let hand = |world: &mut World, change| world.cluster.demand(0, commands::attach(&world.spec, change));
     let reader = world.open_everywhere(5)[1];
     world.record(0, Standing::default());
     hand(&mut world, AttachmentChange::take(worker, true));
@@ -190,7 +177,7 @@ fn a_fence_ends_connections_only_if_a_round_follows() {
             },
         );
         let device = world.cluster.open_named(0, &world.spec, worker);
-        world.cluster.perform(0, device, write(2));
+        world.cluster.perform(0, device, write_block(0, 2));
         world.cluster.close(0, device);
         hand(world, AttachmentChange::give_back(worker));
     });
@@ -203,17 +190,9 @@ fn a_salvage_ends_older_readers() {
     world.holds(2, older, 1);
     (0..2).for_each(|node| world.cluster.crash(node));
     world.cluster.run(Duration::from_secs(5));
-    let salvage = Salvage {
-        survivor: world.spec.members[2],
-        replica_last: ReplicaId(3),
-        generation: 1,
-    };
-    let change = MemberChange::Salvage(salvage);
+    let salvage = commands::salvage(VOLUME, world.spec.members[2], ReplicaId(3));
     world.cluster.is_salvaged = true;
-    world
-        .cluster
-        .command(2, Command::ChangeMembers { group: VOLUME, change })
-        .unwrap();
+    world.cluster.demand(2, salvage);
     world.refuses(2, older, READ);
     let newer = world.open(2, 5);
     world.holds(2, newer, 1);
@@ -226,13 +205,13 @@ fn a_new_leader_acknowledges_no_write_before_it_knows_of_the_deletion() {
         let leader = world.cluster.await_leader(VOLUME, TIMEOUT);
         let node = (leader + 1) % 3;
         let device = world.open(node, 5);
-        world.cluster.perform(node, device, write(2));
+        world.cluster.perform(node, device, write_block(0, 2));
         let leader = world.cluster.await_leader(VOLUME, TIMEOUT);
         world.record(leader, deleted_at(10));
         if leader != node {
             world.cluster.crash(leader);
         }
-        world.refuses(node, device, write(3));
+        world.refuses(node, device, write_block(0, 3));
     }
 }
 
@@ -252,7 +231,7 @@ fn a_standing_only_rises_and_survives_replay_checkpoints_and_a_state_transfer() 
             world.cluster.restart_together(0..3);
             assert_eq!(world.account(2, None).standing, Some(deleted_at(revision)));
             for node in world.cluster.quiesce(&world.spec) {
-                world.cluster.command(node, Command::Checkpoint).unwrap();
+                world.cluster.demand(node, Command::Checkpoint);
                 world.cluster.run(Duration::from_secs(2));
                 assert_eq!(
                     world.cluster.last_table(node).unwrap().groups[0].standing,
@@ -285,7 +264,8 @@ fn a_replica_that_returns_alone_gives_no_account_and_its_clients_wait() {
         Err(CommandError::Busy(_))
     ));
     let [stale, current] = [5, 11].map(|revision| world.open(2, revision));
-    let tags: [Tag; 2] = [(stale, 9), (current, 2)].map(|(device, byte)| world.cluster.submit(2, device, write(byte)));
+    let tags: [Tag; 2] =
+        [(stale, 9), (current, 2)].map(|(device, byte)| world.cluster.submit(2, device, write_block(0, byte)));
     world.cluster.run(TIMEOUT);
     world.cluster.start(0);
     world.cluster.run(TIMEOUT);
@@ -347,8 +327,8 @@ fn a_leader_that_was_rolled_back_is_not_told_when_a_connection_was_opened() {
     world.holds(node, device, 1);
     world.record(leader, deleted_at(6));
     let older = |nodes: &[usize]| Command::SetNodesWithoutStandings(nodes.iter().copied().map(node_id).collect());
-    world.cluster.command(node, older(&[leader])).unwrap();
+    world.cluster.demand(node, older(&[leader]));
     world.holds(node, device, 1);
-    world.cluster.command(node, older(&[(leader + 2) % 3])).unwrap();
+    world.cluster.demand(node, older(&[(leader + 2) % 3]));
     world.refuses(node, device, READ);
 }

@@ -11,9 +11,9 @@ use cairn_catalogue::samples::{add_volume, run, sample};
 use cairn_catalogue::{Catalogue, Sharer, Sharing, SharingChange};
 use cairn_core::event::{AttachmentChange, Command, DeviceId, GroupSpec};
 use cairn_history::rng::Rng;
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, commands, ops, read_bytes};
 
-use crate::common::VOLUME;
+use crate::common::{VOLUME, with_volume};
 
 const NODES: usize = 4;
 const MIGRATIONS: usize = 6;
@@ -61,10 +61,7 @@ impl World {
     }
 
     fn fence(&mut self) {
-        let command: Command = Command::Attach {
-            spec: self.spec.clone(),
-            change: self.sharing().fence(),
-        };
+        let command: Command = commands::attach(&self.spec, self.sharing().fence());
         let node: usize = self.rng.pick(NODES);
         self.send(node, &command);
     }
@@ -178,11 +175,7 @@ impl World {
                 client.write = Some(self.cluster.submit(node, device, BlockOp::Write { offset: 0, data }));
             }
             if client.read.is_none() {
-                client.read = Some((
-                    self.cluster
-                        .submit(node, device, BlockOp::Read { offset: 0, length: 512 }),
-                    self.highest,
-                ));
+                client.read = Some((self.cluster.submit(node, device, ops::read(0, 512)), self.highest));
             }
         }
         Ok(())
@@ -210,20 +203,11 @@ impl World {
 }
 
 fn simulate(seed: u64, grants_on_arrival: bool) -> Result<(), String> {
-    let mut cluster: Cluster = Cluster::new(Setup::new(seed).with_nodes(NODES));
-    let (spec, mut catalogue): (GroupSpec, Catalogue) = (cluster.spec(VOLUME, 16, 3), sample(3));
-    cluster.create(&spec);
+    let (mut cluster, spec) = with_volume(Setup::new(seed).with_nodes(NODES), 16, 3);
+    let mut catalogue: Catalogue = sample(3);
     assert_eq!(add_volume(&mut catalogue, "vm", 16 << 12, &[1, 2, 3]), VOLUME);
     let change: AttachmentChange = AttachmentChange::take(HolderKind::Shared(1), false);
-    cluster
-        .command(
-            0,
-            Command::Attach {
-                spec: spec.clone(),
-                change,
-            },
-        )
-        .unwrap();
+    cluster.demand(0, commands::attach(&spec, change));
     // An anonymous reader is in nobody's way.
     cluster.open(1, &spec);
     let mut world: World = World {

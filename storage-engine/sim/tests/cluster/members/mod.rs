@@ -12,7 +12,7 @@ use cairn_core::event::{Command, CommandError, CommandReply, GroupSpec, GroupSta
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, disk_id, node_id, ops};
 use cairn_sim::workload::Workload;
 
-use crate::common::{VOLUME, with_volume};
+use crate::common::{VOLUME, read_blocks, under_load, write_block};
 
 const BLOCKS: u64 = 300;
 
@@ -28,25 +28,17 @@ pub(super) struct Scene {
 impl Scene {
     pub fn new(seed: u64, nodes: usize) -> Self {
         // Every newcomer to a disk writes the whole log to it, and nothing is reclaimed yet.
-        let setup = Setup {
-            nodes,
-            disk_bytes: 2 << 30,
-            ..Setup::new(seed)
-        };
-        Self::with(setup, 3)
+        Self::with(Setup::new(seed).with_nodes(nodes).with_disks(2048), 3)
     }
 
     pub fn with(setup: Setup, members: usize) -> Self {
-        let (seed, nodes) = (setup.seed, setup.nodes);
-        let (mut cluster, spec) = with_volume(setup, BLOCKS, members);
-        let mut load = Workload::new(spec.clone(), seed);
-        load.open(&mut cluster, nodes - 1);
-        load.run(&mut cluster, 300 * MILLISECOND);
+        let client = setup.nodes - 1;
+        let (cluster, load) = under_load(setup, BLOCKS, members, client, 300 * MILLISECOND);
         Self {
             cluster,
-            spec,
+            spec: load.spec.clone(),
             load,
-            client: nodes - 1,
+            client,
         }
     }
 
@@ -288,14 +280,7 @@ fn an_idle_gateway_is_told_of_members_that_it_never_met() {
 #[test]
 fn a_group_grows_and_shrinks() {
     for seed in 916..919 {
-        let mut scene = Scene::with(
-            Setup {
-                nodes: 6,
-                disk_bytes: 256 << 20,
-                ..Setup::new(seed)
-            },
-            1,
-        );
+        let mut scene = Scene::with(Setup::new(seed).with_nodes(6).with_disks(256), 1);
         for (number, node) in [(2, 1), (3, 2), (4, 3), (5, 4)] {
             scene.join(newcomer(number, node));
             scene.change(MemberChange::AddLearner(newcomer(number, node)));
@@ -318,8 +303,7 @@ fn a_volume_of_one_that_moved_comes_back_from_a_restart_alone() {
         let mut scene = Scene::with(Setup::new(seed).with_nodes(3), 1);
         scene.add_learner(newcomer(2, 1));
         scene.load.drain(&mut scene.cluster, 20 * SECOND);
-        let client = scene.load.clients.len() - 1;
-        scene.load.close(&mut scene.cluster, client);
+        scene.load.close_all(&mut scene.cluster);
         // Nothing is written any more that would carry the commit index to the disk.
         scene.change(MemberChange::Promote(ReplicaId(2)));
         scene.change(MemberChange::Remove(ReplicaId(1)));
@@ -347,17 +331,14 @@ fn a_gateway_whose_own_replica_is_gone_asks_the_others() {
         let mut scene = Scene::new(930, 5);
         scene.replace(1, newcomer(4, 3));
         scene.load.drain(&mut scene.cluster, 20 * SECOND);
-        let client = scene.load.clients.len() - 1;
-        scene.load.close(&mut scene.cluster, client);
+        scene.load.close_all(&mut scene.cluster);
         scene.cluster.run(Duration::from_secs(1));
         scene.cluster.execute(0, Command::DropGroup(VOLUME));
         // It is opened as it was created: the first member that it knows is its own node's.
         let device = scene.cluster.open(0, &scene.spec.clone());
-        let write = ops::write(0, vec![7; 4096]);
-        let mut tags = vec![scene.cluster.submit(0, device, write)];
+        let mut tags = vec![scene.cluster.submit(0, device, write_block(0, 7))];
         for block in 1..=requests {
-            let read = ops::read(block * 4096, 4096);
-            tags.push(scene.cluster.submit(0, device, read));
+            tags.push(scene.cluster.submit(0, device, read_blocks(block, 1)));
         }
         for tag in tags {
             let replied = scene.cluster.await_reply(0, device, tag, Duration::from_secs(10));
