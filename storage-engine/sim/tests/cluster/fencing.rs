@@ -338,7 +338,7 @@ fn whoever_comes_after_a_forced_detachment_is_not_fenced_with_the_one_before() {
 
 #[test]
 fn the_connections_of_one_client_share_what_was_detached() {
-    let (mut cluster, spec, old) = held(510);
+    let (mut cluster, spec, _) = held(510);
     detach(&mut cluster, 0, &spec, true);
     let several: Vec<DeviceId> = (0..4).map(|_| cluster.open(0, &spec)).collect();
     for (block, device) in (0..).zip(&several) {

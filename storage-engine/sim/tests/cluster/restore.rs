@@ -48,7 +48,7 @@ fn supply(chunk: u64, with_zeros: bool) -> RestoreStep {
     RestoreStep::Supply(firsts.map(piece).collect())
 }
 
-const fn complete(below: u64, generation: u64) -> RestoreStep {
+const fn complete(below: u64, generation: u8) -> RestoreStep {
     let below: Lba = Lba(below);
     RestoreStep::Complete { below, generation }
 }
