@@ -13,7 +13,7 @@ use crate::commands::settings::living;
 use crate::commands::volumes::planned_replicas;
 use crate::commands::{clones, deletion, drains};
 use crate::limits::{META_MEMBERS, check_members, check_replicas};
-use crate::records::{Cluster, VolumePhase, VolumeRecord};
+use crate::records::{Cluster, VolumeRecord};
 use crate::shape::{Shape, WITNESS_COUNT};
 
 /// The most members during a change between two and three replicas: three data replicas and a witness.
@@ -87,7 +87,16 @@ fn change(
     let volume = living(catalogue, group)?;
     let name = &volume.name;
     let cluster: &Cluster = founded(catalogue)?;
-    if volume.phase() != VolumePhase::Ready || volume.member_changes.is_under_way() {
+    // A lost replica that leaves with its witness may never have been created. Release 0.1.0 refuses that, and never proposes it.
+    let yields: bool = to.is_none() && going.len() > 1 && volume.shape().witnesses > 0 && volume.has_majority();
+    let mut staying = volume.replicas.iter().filter(|own| !(yields && going.contains(&own.id)));
+    if let Some(missing) = staying.find(|own| !own.created) {
+        return Err(Refusal::Precondition(format!(
+            "the replica of volume '{name}' on node {} is not created yet: retry when it is, or has been rebuilt elsewhere",
+            catalogue.node_name(missing.node)
+        )));
+    }
+    if volume.member_changes.is_under_way() {
         return Err(Refusal::Precondition(format!(
             "replicas of volume '{name}' are already being added or removed: retry when `cairn volume show {name}` names none"
         )));

@@ -44,6 +44,7 @@ use crate::group::Group;
 use crate::indices::VolumeKey;
 use crate::member_changes::MemberChanges;
 use crate::observation::{ReplicaReport, ReplicaRole};
+use crate::records::VolumePhase;
 use crate::shape::{Shape, WITNESS_COUNT};
 
 /// Whether a data replica with this need cannot stay, so that it may take the place of the witness.
@@ -80,11 +81,12 @@ fn keeps_meta_member(targets: &Targets<'_>, need: Need, member: &Member) -> bool
     })
 }
 
-/// Whether an engine of the previous release could lead the meta group, or would refuse the command because of a clone.
+/// Whether an engine of the previous release could lead the meta group, or would refuse the command because of a clone or of a replica
+/// that was never created.
 fn waits_for_upgrade(targets: &Targets<'_>, group: &Group<'_>) -> bool {
     let is_pinned: bool = group
         .volume
-        .is_some_and(|volume| refuse_to_move(targets.catalogue, volume).is_err());
+        .is_some_and(|volume| refuse_to_move(targets.catalogue, volume).is_err() || volume.phase() != VolumePhase::Ready);
     let mut outdated = targets
         .catalogue
         .nodes

@@ -157,6 +157,17 @@ fn neither_the_blocks_of_the_witness_nor_the_release_of_the_lost_node_keep_it_th
 }
 
 #[test]
+fn a_replica_that_was_never_created_is_rebuilt_there_too() {
+    let mut scene = three_nodes_of(3, 1);
+    let mut volume = scene.catalogue.volumes[&VOLUME].clone();
+    volume.replicas.iter_mut().for_each(|own| own.created = own.node != node(2));
+    scene.catalogue.volumes.insert(VOLUME, volume);
+    remove(&mut scene, 2);
+    scene.settle();
+    assert_eq!(scene.shape(), WITHOUT_WITNESS, "{}", scene.waiting());
+}
+
+#[test]
 fn only_as_many_witnesses_yield_as_replicas_fit_and_can_be_copied_at_once() {
     // A disk has 8 GiB, and the copies that have ended take none of it in this scene.
     for (stored_bytes, at_once) in [(GIB, 2), (4 * GIB, 1)] {
