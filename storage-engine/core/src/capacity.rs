@@ -58,10 +58,10 @@ pub fn background_reserve_blocks(capacity_blocks: u64, shares: u64) -> u64 {
 /// Flattening and restores may use this fraction (1/n) of what a witness has for their volume.
 pub const BACKGROUND_WITNESS_PART: u64 = 4;
 
-/// By how many blocks one of a disk's `witnesses` may grow. Beside others, it never holds more than stays free. So
+/// By how many blocks a witness may grow on a disk with so many `volumes`. Beside others, it never holds more than stays free. So
 /// however long its replica is offline, it leaves the next volume as much as it has taken.
-pub const fn witness_share_blocks(free_blocks: u64, held_blocks: u64, witnesses: usize) -> u64 {
-    if witnesses > 1 {
+pub const fn witness_share_blocks(free_blocks: u64, held_blocks: u64, volumes: usize) -> u64 {
+    if volumes > 1 {
         free_blocks.saturating_sub(held_blocks) / 2
     } else {
         free_blocks

@@ -89,7 +89,10 @@ fn change(
     let cluster: &Cluster = founded(catalogue)?;
     // A lost replica that leaves with its witness may never have been created. Release 0.1.0 refuses that, and never proposes it.
     let yields: bool = to.is_none() && going.len() > 1 && volume.shape().witnesses > 0 && volume.has_majority();
-    let mut staying = volume.replicas.iter().filter(|own| !(yields && going.contains(&own.id)));
+    let mut staying = volume
+        .replicas
+        .iter()
+        .filter(|own| !(yields && going.contains(&own.id)));
     if let Some(missing) = staying.find(|own| !own.created) {
         return Err(Refusal::Precondition(format!(
             "the replica of volume '{name}' on node {} is not created yet: retry when it is, or has been rebuilt elsewhere",

@@ -107,12 +107,11 @@ fn check_witness(
     let Some(own) = targets.layout.disks.get(&witness.disk) else {
         return Ok(());
     };
-    let replicas = targets.catalogue.replicas_on(witness.disk);
-    let witnesses: usize = replicas.filter(|(_, own)| own.kind == MemberKind::Witness).count() + usize::from(is_new);
+    let volumes: usize = targets.catalogue.replicas_on(witness.disk).count() + usize::from(is_new);
     let report: Option<&ReplicaReport> = targets.seen.replicas.get(&witness.id).filter(|_| !is_new);
     let held: u64 = report.map_or(0, |own| own.stored_bytes) / BLOCK_BYTES;
     let free: u64 = writable_bytes(targets, own, Work::Revert, &[volume]).saturating_sub(taken_bytes) / BLOCK_BYTES;
-    let share: u64 = witness_share_blocks(free, held, witnesses) * BLOCK_BYTES;
+    let share: u64 = witness_share_blocks(free, held, volumes) * BLOCK_BYTES;
     let usable: u64 = match work {
         Work::Revert => share,
         Work::Copy => share / BACKGROUND_WITNESS_PART,

@@ -84,9 +84,9 @@ fn keeps_meta_member(targets: &Targets<'_>, need: Need, member: &Member) -> bool
 /// Whether an engine of the previous release could lead the meta group, or would refuse the command because of a clone or of a replica
 /// that was never created.
 fn waits_for_upgrade(targets: &Targets<'_>, group: &Group<'_>) -> bool {
-    let is_pinned: bool = group
-        .volume
-        .is_some_and(|volume| refuse_to_move(targets.catalogue, volume).is_err() || volume.phase() != VolumePhase::Ready);
+    let is_pinned: bool = group.volume.is_some_and(|volume| {
+        refuse_to_move(targets.catalogue, volume).is_err() || volume.phase() != VolumePhase::Ready
+    });
     let mut outdated = targets
         .catalogue
         .nodes

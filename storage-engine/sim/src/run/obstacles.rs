@@ -164,9 +164,10 @@ impl ScenarioRun<'_> {
         let work: Option<Work> = self.work(volume);
         for (node, state) in voters.iter().zip(states) {
             let space: SpaceStatus = self.cluster.space_of(*node);
-            let is_full: bool =
-                space.used_blocks() + space.transfer_blocks + FULL_WITHIN_BLOCKS > space.capacity_blocks;
             let is_witness: bool = state.mirrored.is_some();
+            // A witness leaves its neighbours as much as it has.
+            let left: u64 = FULL_WITHIN_BLOCKS + u64::from(is_witness) * state.space.stored();
+            let is_full: bool = space.used_blocks() + space.transfer_blocks + left > space.capacity_blocks;
             let waits: bool = states.iter().any(|state| state.is_witness_full) && !self.volumes[volume].plan.goes_alone;
             // Copying in the background leaves most of a witness to the clients.
             let yields: bool =

@@ -148,12 +148,18 @@ fn a_restore_that_the_witness_stops_goes_on_alone() {
 
 #[test]
 fn a_volume_that_fills_its_share_of_a_witness_leaves_the_next_one_space() {
-    let mut cluster = small_witness();
-    let [first, second] = [VOLUME, OTHER].map(|group| with_witness(&mut cluster, group, None));
-    cluster.run(Duration::from_secs(2));
-    cluster.crash(1);
-    assert!((7..12).contains(&write(&mut cluster, &first, VOLUME_MIB, 1)));
-    assert_eq!(write(&mut cluster, &second, 4, 2), 4);
+    for has_witness in [true, false] {
+        let mut cluster = small_witness();
+        let first = with_witness(&mut cluster, VOLUME, None);
+        let second = match has_witness {
+            true => with_witness(&mut cluster, OTHER, None),
+            false => cluster.create_group(OTHER, VOLUME_MIB * MIB_BLOCKS, 3),
+        };
+        cluster.run(Duration::from_secs(2));
+        cluster.crash(1);
+        assert!((7..12).contains(&write(&mut cluster, &first, VOLUME_MIB, 1)));
+        assert_eq!(write(&mut cluster, &second, 4, 2), 4);
+    }
 }
 
 #[test]

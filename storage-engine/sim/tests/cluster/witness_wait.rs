@@ -26,7 +26,7 @@ fn change(cluster: &mut Cluster, change: MemberChange) {
 /// A volume whose second data replica is lost and has stopped voting, and the write that waits for its full witness.
 fn with_full_witness(departure: MemberChange) -> (Cluster, GroupSpec, DeviceId, Tag) {
     let mut cluster = Cluster::new(Setup::new(1).with_nodes(4).with_small_disks(128));
-    leave_room(&mut cluster, GroupId(3), WITNESS, 1024);
+    leave_room(&mut cluster, GroupId(3), WITNESS, 2048);
     let mut spec = cluster.spec(VOLUME, 8192, 3);
     spec.members[WITNESS].kind = MemberKind::Witness;
     cluster.create(&spec);

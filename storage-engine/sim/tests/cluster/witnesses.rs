@@ -96,7 +96,7 @@ fn a_clone_never_takes_the_witness_of_its_source_for_its_base() {
 fn flattening_leaves_most_of_the_witness_to_clients() {
     let mut cluster: Cluster = cluster();
     let base: Base = base_on(&mut cluster, [0, 1, 2]);
-    leave_room(&mut cluster, BALLAST, WITNESS, ROOM_BLOCKS);
+    leave_room(&mut cluster, BALLAST, WITNESS, 2 * ROOM_BLOCKS);
     cluster.run(Duration::from_secs(10));
     let clone: GroupSpec = create(&mut cluster, CLONE, [0, 1, 2], Some(base));
     cluster.crash(1);
@@ -112,7 +112,7 @@ fn flattening_leaves_most_of_the_witness_to_clients() {
 /// An open volume that is being restored, beside a small witness, while its second replica is down.
 fn restore_during_outage() -> (Cluster, GroupSpec, DeviceId) {
     let mut cluster: Cluster = cluster();
-    leave_room(&mut cluster, BALLAST, WITNESS, ROOM_BLOCKS);
+    leave_room(&mut cluster, BALLAST, WITNESS, 2 * ROOM_BLOCKS);
     cluster.run(Duration::from_secs(10));
     let spec: GroupSpec = create(&mut cluster, VOLUME, [0, 1, 2], Some(Base::backup(BLOCKS)));
     let device: DeviceId = cluster.open(0, &spec);
@@ -160,7 +160,7 @@ fn readers_of_a_restore_leave_half_of_the_witness_to_writers() {
 #[test]
 fn the_points_of_an_outage_yield_on_the_witness_and_older_ones_stay() {
     let mut cluster: Cluster = cluster();
-    leave_room(&mut cluster, BALLAST, WITNESS, ROOM_BLOCKS);
+    leave_room(&mut cluster, BALLAST, WITNESS, 2 * ROOM_BLOCKS);
     let spec: GroupSpec = create(&mut cluster, VOLUME, [0, 1, 2], None);
     for round in 1..=12 {
         if round == 2 {

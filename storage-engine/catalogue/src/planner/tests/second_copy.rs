@@ -160,7 +160,10 @@ fn neither_the_blocks_of_the_witness_nor_the_release_of_the_lost_node_keep_it_th
 fn a_replica_that_was_never_created_is_rebuilt_there_too() {
     let mut scene = three_nodes_of(3, 1);
     let mut volume = scene.catalogue.volumes[&VOLUME].clone();
-    volume.replicas.iter_mut().for_each(|own| own.created = own.node != node(2));
+    volume
+        .replicas
+        .iter_mut()
+        .for_each(|own| own.created = own.node != node(2));
     scene.catalogue.volumes.insert(VOLUME, volume);
     remove(&mut scene, 2);
     scene.settle();

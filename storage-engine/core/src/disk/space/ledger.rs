@@ -87,8 +87,8 @@ pub(crate) struct Ledger {
     writers: Writers,
     waiters: Waiters,
     pub(crate) tails: Tails,
-    /// The number of witnesses on the disk.
-    pub(crate) witnesses: usize,
+    /// The number of volumes that have a replica or a witness on the disk.
+    pub(crate) volumes: usize,
 }
 
 impl Ledger {
@@ -114,7 +114,7 @@ impl Ledger {
             writers: Writers::default(),
             waiters: Waiters::default(),
             tails: Tails::default(),
-            witnesses: 0,
+            volumes: 0,
         }
     }
 
@@ -363,7 +363,7 @@ impl DiskContext {
     /// By how many blocks a witness that has `held_blocks` may grow.
     pub(crate) fn witness_share(&self, held_blocks: u64) -> u64 {
         let free: u64 = self.room(false).room_blocks.saturating_sub(self.ledger.margin_blocks);
-        witness_share_blocks(free, held_blocks, self.ledger.witnesses)
+        witness_share_blocks(free, held_blocks, self.ledger.volumes)
     }
 
     /// The space that a volume's leader may use: its waiting demand if that is granted, plus a share of what no waiter

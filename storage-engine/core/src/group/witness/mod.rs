@@ -59,7 +59,7 @@ pub(super) struct Witnessing {
     timeouts: u32,
     /// On a data replica: the time until which it asks its leader to demote it.
     asks_until: Timestamp,
-    /// Whether the replica is counted among its disk's witnesses.
+    /// Whether the replica is counted among its disk's volumes.
     is_counted: bool,
 }
 
@@ -73,10 +73,10 @@ impl Witnessing {
         (self.mirroring, self.needed_until, self.timeouts) = (None, Timestamp::default(), 0);
     }
 
-    /// Keeps the disk's count of witnesses, which share its space, up to date.
-    pub(super) fn count(&mut self, context: &mut DiskContext, is_witness: bool) {
-        let was_witness: bool = std::mem::replace(&mut self.is_counted, is_witness);
-        context.ledger.witnesses = context.ledger.witnesses + usize::from(is_witness) - usize::from(was_witness);
+    /// Keeps the disk's count of volumes, with which a witness shares its space, up to date.
+    pub(super) fn count(&mut self, context: &mut DiskContext, is_volume: bool) {
+        let was_volume: bool = std::mem::replace(&mut self.is_counted, is_volume);
+        context.ledger.volumes = context.ledger.volumes + usize::from(is_volume) - usize::from(was_volume);
     }
 
     fn is_needed(&self, now: Timestamp) -> bool {
