@@ -51,9 +51,9 @@ fn with_witness(cluster: &mut Cluster, group: GroupId, base: Option<Base>) -> Gr
     spec
 }
 
-fn small_witness() -> Cluster {
+fn small_witness(share_mib: u64) -> Cluster {
     let mut cluster = Cluster::new(Setup::new(1).with_small_disks(160));
-    fill_but(&mut cluster, WITNESS, 20);
+    fill_but(&mut cluster, WITNESS, 2 * share_mib);
     cluster
 }
 
@@ -82,7 +82,7 @@ fn go_alone(cluster: &mut Cluster, group: GroupId, is_awaited: bool) {
 }
 
 fn revert_that_fills_the_witness() -> (Cluster, GroupSpec) {
-    let mut cluster = small_witness();
+    let mut cluster = small_witness(20);
     let spec = with_witness(&mut cluster, VOLUME, None);
     snapshot(&mut cluster, &spec);
     assert_eq!(write(&mut cluster, &spec, VOLUME_MIB, 2), VOLUME_MIB);
@@ -117,7 +117,7 @@ fn a_revert_that_fills_the_witness_can_be_cancelled() {
 
 #[test]
 fn flattening_that_the_witness_stops_goes_on_alone() {
-    let mut cluster = small_witness();
+    let mut cluster = small_witness(20);
     let source = with_witness(&mut cluster, VOLUME, None);
     let base = snapshot(&mut cluster, &source);
     let clone = with_witness(&mut cluster, OTHER, Some(base));
@@ -131,7 +131,7 @@ fn flattening_that_the_witness_stops_goes_on_alone() {
 
 #[test]
 fn a_restore_that_the_witness_stops_goes_on_alone() {
-    let mut cluster = small_witness();
+    let mut cluster = small_witness(20);
     let spec = with_witness(&mut cluster, VOLUME, Some(Base::backup(VOLUME_MIB * MIB_BLOCKS)));
     cluster.crash(1);
     cluster.run(Duration::from_secs(2));
@@ -149,7 +149,7 @@ fn a_restore_that_the_witness_stops_goes_on_alone() {
 #[test]
 fn a_volume_that_fills_its_share_of_a_witness_leaves_the_next_one_space() {
     for has_witness in [true, false] {
-        let mut cluster = small_witness();
+        let mut cluster = small_witness(10);
         let first = with_witness(&mut cluster, VOLUME, None);
         let second = match has_witness {
             true => with_witness(&mut cluster, OTHER, None),
