@@ -8,11 +8,14 @@
 //! - **The common part.** Beyond its floor a volume borrows, up to twice what it leaves to the others. A lone volume gets two thirds,
 //!   and busy ones converge on equal parts (dynamic thresholds: Choudhury and Hahne, IEEE/ACM Transactions on Networking, 1998).
 //! - **The stalled part.** What waits for a client rather than for the volume is moved here, and so keeps neither the volume's other
-//!   connections nor other volumes waiting. If it does not fit, it stays with its volume.
+//!   connections nor other volumes waiting. One connection of each volume always fits, whatever other volumes have put there.
+//!   What does not fit stays with its volume.
+//! - **Short reads.** While a volume has stalled clients, a connection that holds nothing may begin a short read. Short is an equal
+//!   part of the stalled part's size for each connection, and at most the floor.
 //!
-//! Admission does not depend on a request's size, so short requests cannot starve a long one. If no request is longer than `R`, all
-//! holdings together are at most the common part, the stalled part, and `FLOOR_BYTES + R` for each volume. No bound is possible
-//! without a term for each volume: each must be allowed to try.
+//! Otherwise admission does not depend on a request's size, so short requests cannot starve a long one. If no request is longer than
+//! `R`, all holdings together are at most the common part, the stalled part, a short read for each connection, and for each volume
+//! `FLOOR_BYTES + R` and one stalled connection. No bound is possible without a term for each volume: each must be allowed to try.
 //!
 //! Reads and writes have a [`Shares`] each, so that reads go on while writes wait. Each snapshot counts as a volume, so that a
 //! throttled backup takes nothing from the floor of the live volume.
@@ -40,6 +43,7 @@ struct Account {
     holdings: usize,
     /// What its holdings have outside the stalled part.
     bytes: u64,
+    stalled_bytes: u64,
 }
 
 /// What one connection holds. It must be returned with [`Shares::leave`].
@@ -58,6 +62,11 @@ impl Holding {
 
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// How much of `bytes`, which wait for the client, is not in the stalled part.
+    pub(crate) fn in_share(&self, bytes: u64) -> u64 {
+        bytes.min(self.bytes).saturating_sub(self.stalled_bytes)
     }
 }
 
@@ -98,6 +107,7 @@ impl Shares {
                 export,
                 holdings: 0,
                 bytes: 0,
+                stalled_bytes: 0,
             }))
         });
         self.accounts[account.0].holdings += 1;
@@ -134,10 +144,29 @@ impl Shares {
         self.fits(account, 1)
     }
 
+    /// Whether a connection may begin a read of this length.
+    pub(crate) fn admits_read(&self, holding: &Holding, bytes: u64) -> bool {
+        self.admits(holding.account)
+            || (holding.bytes == 0
+                && self.accounts[holding.account.0].stalled_bytes > 0
+                && bytes <= FLOOR_BYTES.min(self.stalled_bytes_max / self.holdings))
+    }
+
+    /// Whether an export that has to wait could begin a request if it held `bytes` less.
+    pub(crate) fn waits_for(&self, account: AccountId, bytes: u64) -> bool {
+        let before: u64 = self.accounts[account.0].bytes;
+        !self.admits(account) && self.allows(before, before.saturating_sub(bytes) + 1)
+    }
+
     /// Whether an export stays within its share if it takes `bytes` more.
     pub(crate) fn fits(&self, account: AccountId, bytes: u64) -> bool {
         let before: u64 = self.accounts[account.0].bytes;
-        let own: u64 = borrowed(before + bytes);
+        self.allows(before, before + bytes)
+    }
+
+    /// Whether an export that holds `before` bytes may hold `after` bytes.
+    const fn allows(&self, before: u64, after: u64) -> bool {
+        let own: u64 = borrowed(after);
         let all: u64 = self.borrowed_bytes - borrowed(before) + own;
         own <= BORROWING_FACTOR * self.common_bytes.saturating_sub(all)
     }
@@ -152,14 +181,15 @@ impl Shares {
     }
 
     /// Moves bytes that wait for a client to the stalled part, until `bytes` of the holding are there. False if they do
-    /// not fit. A single connection always fits.
+    /// not fit. One connection of each export always fits.
     pub(crate) fn set_aside(&mut self, holding: &mut Holding, bytes: u64) -> bool {
         let stalled_bytes: u64 = bytes.min(holding.bytes);
         if stalled_bytes <= holding.stalled_bytes {
             return true;
         }
         let others: u64 = self.stalled_bytes - holding.stalled_bytes;
-        if others > 0 && others + stalled_bytes > self.stalled_bytes_max {
+        let is_alone: bool = self.accounts[holding.account.0].stalled_bytes == holding.stalled_bytes;
+        if !is_alone && others + stalled_bytes > self.stalled_bytes_max {
             return false;
         }
         let total: u64 = holding.bytes;
@@ -171,6 +201,7 @@ impl Shares {
         let account: &mut Account = &mut self.accounts[holding.account.0];
         let before: u64 = account.bytes;
         account.bytes = before - (holding.bytes - holding.stalled_bytes) + (bytes - stalled_bytes);
+        account.stalled_bytes = account.stalled_bytes - holding.stalled_bytes + stalled_bytes;
         self.borrowed_bytes = self.borrowed_bytes - borrowed(before) + borrowed(account.bytes);
         self.stalled_bytes = self.stalled_bytes - holding.stalled_bytes + stalled_bytes;
         self.held_bytes = self.held_bytes - holding.bytes + bytes;
@@ -254,7 +285,7 @@ mod tests {
                 }
                 let held: u64 = connections.iter().map(|(_, own)| own.bytes()).sum();
                 assert_eq!(held, shares.held_bytes(), "seed {seed}");
-                assert!(shares.stalled_bytes <= STALLED, "seed {seed}");
+                assert!(shares.stalled_bytes <= STALLED + volumes * 4 * MIB, "seed {seed}");
                 let bound = COMMON + shares.stalled_bytes + volumes * (FLOOR_BYTES + MIB);
                 assert!(held <= bound, "seed {seed}: {held} bytes are held");
             }
@@ -268,6 +299,36 @@ mod tests {
                 "seed {seed}"
             );
         }
+    }
+
+    #[test]
+    fn one_stalled_connection_of_each_volume_fits_and_short_reads_pass_the_others() {
+        let mut shares = Shares::new(0, 8 * MIB);
+        let [mut other, mut first, mut second, mut reader] =
+            [1, 2, 2, 2].map(|volume| shares.join((GroupId(volume), None)));
+        for holding in [&mut other, &mut first, &mut second] {
+            shares.set(holding, 32 * MIB);
+        }
+        assert!(!shares.admits_read(&reader, 4096), "no client is stalled");
+        assert!(shares.set_aside(&mut other, 32 * MIB) && shares.set_aside(&mut first, 32 * MIB));
+        assert!(!shares.set_aside(&mut second, 32 * MIB));
+        assert!(shares.admits_read(&reader, MIB) && !shares.admits_read(&reader, MIB + 1));
+        for _ in 0..12 {
+            shares.join((GroupId(2), None));
+        }
+        assert!(shares.admits_read(&reader, MIB / 2) && !shares.admits_read(&reader, MIB));
+        shares.set(&mut reader, 4096);
+        assert!(!shares.admits_read(&reader, 4096), "one at a time");
+    }
+
+    #[test]
+    fn a_volume_waits_only_for_bytes_whose_release_would_admit_it() {
+        let mut shares = Shares::new(0, 0);
+        let mut holding = shares.join((GroupId(1), None));
+        assert!(!shares.waits_for(holding.account(), MIB));
+        shares.set(&mut holding, 3 * MIB);
+        assert!(!shares.waits_for(holding.account(), 2 * MIB));
+        assert!(shares.waits_for(holding.account(), 2 * MIB + 1));
     }
 
     #[test]

@@ -41,7 +41,7 @@ use crate::context::{Context, Tag};
 use crate::files::RingFile;
 use crate::opening::{Opening, Successor};
 use crate::operation::{Destination, Operation, Receiving, Sending, is_transient};
-use crate::shares::{AccountId, Shares};
+use crate::shares::AccountId;
 use crate::socket;
 
 /// Bytes of replies that may wait for a client before nothing more is received from it: a few of the longest reads.
@@ -60,8 +60,8 @@ pub(crate) struct Streams {
     /// Connections whose session may have something to send or receive in this loop iteration.
     dirty: BTreeSet<DeviceId>,
     /// Connections whose next payload waits for their volume's share, and those whose reads do.
-    starved_writers: BTreeMap<DeviceId, AccountId>,
-    starved_readers: BTreeMap<DeviceId, AccountId>,
+    starved_writers: BTreeSet<DeviceId>,
+    starved_readers: BTreeSet<DeviceId>,
     departed: Vec<Departed>,
     sweep_at: Timestamp,
     next_device: u64,
@@ -71,13 +71,14 @@ pub(crate) struct Streams {
 }
 
 struct Stream {
-    file: Rc<RingFile>,
+    /// `None` once the client has gone, and the connection stays only for its writes ([`sweep`]).
+    file: Option<Rc<RingFile>>,
     session: Box<dyn FrontendSession>,
     info: DeviceInfo,
     group: GroupId,
     client: Option<ClientId>,
     successor: Option<Successor>,
-    _counted: Option<std::sync::Arc<()>>,
+    counted: Option<std::sync::Arc<()>>,
     receiver: Receiver,
     output: Vec<Bytes>,
     /// Bytes in `output` and in the send under way.
@@ -123,8 +124,8 @@ impl Streams {
         Self {
             streams: HashMap::new(),
             dirty: BTreeSet::new(),
-            starved_writers: BTreeMap::new(),
-            starved_readers: BTreeMap::new(),
+            starved_writers: BTreeSet::new(),
+            starved_readers: BTreeSet::new(),
             departed: Vec::new(),
             sweep_at: Timestamp::default(),
             next_device: 1,
@@ -163,12 +164,12 @@ impl Streams {
         let file = context.ring.adopt(descriptor);
         let stream = Stream {
             receiver: Receiver::Idle(Box::new(Receiving::with_read_ahead(Rc::clone(&file), AHEAD_BYTES))),
-            file,
+            file: Some(file),
             session,
             group: spec.group,
             client,
             successor,
-            _counted: counted,
+            counted,
             info: info.clone(),
             output: Vec::new(),
             output_bytes: 0,
@@ -258,7 +259,8 @@ impl Streams {
     /// Sends pending output, starts the receives that may continue, and closes finished connections.
     pub(crate) fn flush(&mut self, context: &mut Context) {
         let mut due = std::mem::take(&mut self.dirty);
-        for device in take_admitted(&mut self.starved_writers, &context.writes, &self.streams) {
+        let may_write = |stream: &Stream| context.writes.admits(stream.meter.writes.account());
+        for device in take_admitted(&mut self.starved_writers, &self.streams, may_write) {
             due.remove(&device);
             self.serve(context, device);
         }
@@ -266,13 +268,14 @@ impl Streams {
             self.serve(context, device);
         }
         // Reads come last, because sending frees their share.
-        for device in take_admitted(&mut self.starved_readers, &context.reads, &self.streams) {
+        let may_read = |stream: &Stream| stream.meter.may_read(&context.reads);
+        for device in take_admitted(&mut self.starved_readers, &self.streams, may_read) {
             let Some(stream) = self.streams.get_mut(&device) else {
                 continue;
             };
             stream.start_reads(context, device);
             if stream.meter.has_queued_reads() {
-                self.starved_readers.insert(device, stream.meter.reads.account());
+                self.starved_readers.insert(device);
             }
         }
     }
@@ -295,7 +298,7 @@ impl Streams {
         stream.charge_writes(context);
         stream.charge_reads(context);
         if stream.meter.has_queued_reads() {
-            self.starved_readers.insert(device, stream.meter.reads.account());
+            self.starved_readers.insert(device);
         }
         if stream.is_over() {
             self.close(context, device);
@@ -309,7 +312,7 @@ impl Streams {
                 // The pool has refused, and wakes the thread when a buffer comes back.
                 self.dirty.insert(device);
             } else {
-                self.starved_writers.insert(device, account);
+                self.starved_writers.insert(device);
             }
         }
     }
@@ -365,13 +368,15 @@ impl Streams {
 
     fn close(&mut self, context: &mut Context, device: DeviceId) {
         if let Some(stream) = self.streams.get(&device) {
-            stream.file.shutdown();
+            if let Some(file) = &stream.file {
+                file.shutdown();
+            }
             self.forget(context, device);
         }
     }
 
     fn forget(&mut self, context: &mut Context, device: DeviceId) {
-        let Some(Stream { group, meter, .. }) = self.streams.remove(&device) else {
+        let Some(Stream { file, group, meter, .. }) = self.streams.remove(&device) else {
             return;
         };
         self.starved_writers.remove(&device);
@@ -385,7 +390,9 @@ impl Streams {
         context.reads.leave(reads);
         context.writes.set(&mut writes, write_bytes);
         self.departed.push(Departed { group, device, writes });
-        context.counters.streams_open.fetch_sub(1, Ordering::Relaxed);
+        if file.is_some() {
+            context.counters.streams_open.fetch_sub(1, Ordering::Relaxed);
+        }
         context.events.push(Event::CloseDevice(device));
     }
 }
@@ -411,9 +418,9 @@ impl Stream {
         let Some(successor) = self.successor.take().filter(|_| !self.has_left) else {
             return false;
         };
-        let (Some(mut unread), Ok(socket)) = (
+        let (Some(mut unread), Some(Ok(socket))) = (
             self.session.unfinished_request(),
-            self.file.as_fd().try_clone_to_owned(),
+            self.file.as_ref().map(|file| file.as_fd().try_clone_to_owned()),
         ) else {
             return false;
         };
@@ -432,11 +439,14 @@ impl Stream {
             && (self.session.has_announced_disconnect() || self.session.want() == Want::Nothing);
         let owes_nothing = self.session.is_finished() || is_gone || is_abandoned;
         if self.broken {
-            // Closing drops the writes that the core has not sent, and a client that has left cleanly relies on them.
-            let has_writes: bool = self.in_flight.values().any(|load| matches!(load, Load::Write(_)));
-            return !(has_writes && self.session.has_announced_disconnect());
+            return !self.owes_writes();
         }
         owes_nothing && self.output_bytes == 0
+    }
+
+    /// Closing drops the writes that the core has not sent, and a client that has left cleanly relies on them.
+    fn owes_writes(&self) -> bool {
+        self.session.has_announced_disconnect() && self.in_flight.values().any(|load| matches!(load, Load::Write(_)))
     }
 
     /// Whether backpressure applies: too much output is unsent, or too many reads will add to it.
@@ -533,7 +543,11 @@ impl Stream {
 
     /// Whether more requests may be received from the client at present.
     fn takes_more(&self) -> bool {
-        !self.ended && !self.is_held_back() && !self.session.is_finished() && self.session.want() != Want::Nothing
+        !self.ended
+            && !self.broken
+            && !self.is_held_back()
+            && !self.session.is_finished()
+            && self.session.want() != Want::Nothing
     }
 
     /// Passes read-ahead bytes that were held back by backpressure or a lack of memory to the session. False if none
@@ -639,7 +653,7 @@ impl Stream {
     fn take_requests(&mut self, context: &mut Context, device: DeviceId, requests: &mut Vec<(RequestTag, BlockOp)>) {
         self.session.take_requests(requests);
         if !requests.is_empty() && !self.has_left && !self.is_peer_checked {
-            self.has_left = socket::has_peer_left(&self.file);
+            self.has_left = self.file.as_ref().is_none_or(socket::has_peer_left);
             self.is_peer_checked = true;
         }
         if self.has_left {
@@ -675,15 +689,20 @@ impl Stream {
         }
         let taken: usize = self.output[known..].iter().map(Bytes::len).sum();
         self.output_bytes += taken;
-        if !self.sending && !self.broken && self.output_bytes > 0 {
+        if !self.sending && self.output_bytes > 0 {
             self.start_send(context, device);
         }
         pace.is_some_and(|most| taken >= most)
     }
 
+    /// Sends the output, or drops it if the connection is broken.
     fn start_send(&mut self, context: &mut Context, device: DeviceId) {
         let buffers = std::mem::take(&mut self.output);
-        let mut send = Sending::new(Rc::clone(&self.file), buffers);
+        let Some(file) = self.file.as_ref().filter(|_| !self.broken) else {
+            self.output_bytes = 0;
+            return;
+        };
+        let mut send = Sending::new(Rc::clone(file), buffers);
         let sent = send.send_now();
         self.note_sent(context, sent);
         if send.gather.left() > 0 {
@@ -722,16 +741,15 @@ impl Stream {
     }
 }
 
-/// Removes the connections whose volumes may begin a request, and returns them, the least recently served first.
+/// Removes the connections that may begin a request, and returns them, the least recently served first.
 fn take_admitted(
-    starved: &mut BTreeMap<DeviceId, AccountId>,
-    shares: &Shares,
+    starved: &mut BTreeSet<DeviceId>,
     streams: &HashMap<DeviceId, Stream>,
+    is_admitted: impl Fn(&Stream) -> bool,
 ) -> Vec<DeviceId> {
     let mut admitted: Vec<DeviceId> = Vec::new();
     if !starved.is_empty() {
-        let taken = starved.extract_if(.., |_, account| shares.admits(*account));
-        admitted.extend(taken.map(|(device, _)| device));
+        admitted.extend(starved.extract_if(.., |device| streams.get(device).is_some_and(&is_admitted)));
         admitted.sort_by_key(|device| streams.get(device).map(|stream| stream.meter.served_at));
     }
     admitted

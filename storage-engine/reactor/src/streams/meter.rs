@@ -15,7 +15,7 @@ use cairn_core::time::Timestamp;
 use super::Stream;
 use crate::buffers::{BufferPurpose, PooledBuf};
 use crate::context::Context;
-use crate::shares::{Export, FLOOR_BYTES, Holding};
+use crate::shares::{Export, FLOOR_BYTES, Holding, Shares};
 
 /// Bytes of writes, and of reads, that one connection may have in flight before it begins no more. One request may be larger.
 const IN_FLIGHT_BYTES_MAX: u64 = 16 << 20;
@@ -93,6 +93,12 @@ impl Meter {
         !self.queue.is_empty()
     }
 
+    /// Whether the first queued read may begin.
+    pub(super) fn may_read(&self, shares: &Shares) -> bool {
+        let first: Option<&(RequestTag, BlockOp)> = self.queue.front();
+        first.is_some_and(|(_, op)| shares.admits_read(&self.reads, op.payload_bytes()))
+    }
+
     /// Records the core's reply to a request.
     pub(super) const fn answered(&mut self, load: Load) {
         match load {
@@ -130,7 +136,9 @@ impl Stream {
                 self.meter.write_bytes += bytes;
                 self.meter.arriving.take_if(|payload| payload.is_gathered && bytes > 0);
             }
-            Load::Read(bytes) if self.meter.has_queued_reads() || !context.reads.admits(self.meter.reads.account()) => {
+            Load::Read(bytes)
+                if self.meter.has_queued_reads() || !context.reads.admits_read(&self.meter.reads, bytes) =>
+            {
                 self.meter.queued_bytes += bytes;
                 self.meter.queue.push_back((tag, op));
                 return;
@@ -145,7 +153,7 @@ impl Stream {
 
     /// Starts queued reads, as far as the volume's share allows.
     pub(super) fn start_reads(&mut self, context: &mut Context, device: DeviceId) {
-        while context.reads.admits(self.meter.reads.account())
+        while self.meter.may_read(&context.reads)
             && let Some((tag, op)) = self.meter.queue.pop_front()
         {
             self.meter.queued_bytes -= op.payload_bytes();

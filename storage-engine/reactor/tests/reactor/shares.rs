@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use cairn_core::event::{Effect, Event};
 use cairn_reactor::ReactorHandle;
 
 use crate::common;
-use crate::common::{Bench, Fake, TinySession, opening, reply, request, stop};
+use crate::common::{Bench, Fake, HEAD, TinySession, opening, reply, request, stop};
 
 const MIB: usize = 1 << 20;
 /// The writes of 1 MiB that a lone volume may hold with an arena of 8 MiB: its floor, and two thirds of 12 MiB.
@@ -76,6 +76,18 @@ fn pause(stream: &mut UnixStream) {
 fn resume(stream: &mut UnixStream) {
     stream.write_all(&vec![1; 31 * MIB]).unwrap();
     assert_eq!(reply(stream), (0, 1, Vec::new()));
+}
+
+/// Takes only the header of a reply that is longer than the stalled part.
+fn pause_reading(reactor: &ReactorHandle, volume: u64) -> UnixStream {
+    let mut stream = connect(reactor, volume);
+    stream.write_all(&request(2, 2, 32 * MIB)).unwrap();
+    stream.read_exact(&mut [0; HEAD]).unwrap();
+    stream
+}
+
+fn resume_reading(stream: &mut UnixStream) {
+    stream.read_exact(&mut vec![0; 32 * MIB]).unwrap();
 }
 
 fn assert_served(stream: &mut UnixStream) {
@@ -151,18 +163,90 @@ fn paused_clients_do_not_stop_their_own_volume_and_may_resume() {
 fn a_paused_client_is_disconnected_only_if_another_of_its_volume_waits_for_its_memory() {
     let bench = Bench::new();
     let (reactor, _events) = start(&bench);
-    let [mut first, mut harmless, mut obstacle] = [1, 2, 3].map(|volume| connect(&reactor, volume));
-    pause(&mut first);
-    // Once its volume is served again, the first client has filled the stalled part.
-    assert_served(&mut connect(&reactor, 1));
-    pause(&mut harmless);
-    pause(&mut obstacle);
+    // A paused connection that waits for memory is no reason to disconnect another.
+    let mut starved = connect(&reactor, 4);
+    starved.write_all(&request(2, 2, 4 * MIB)).unwrap();
+    starved.read_exact(&mut [0; HEAD]).unwrap();
+    let mut reader = pause_reading(&reactor, 4);
+    starved.write_all(&request(2, 3, 4 * MIB)).unwrap();
+    // The first client of each volume fits into the stalled part, and the second stays in the volume's share.
+    let mut clients = [2, 2, 3, 3].map(|volume| connect(&reactor, volume));
+    for client in &mut clients {
+        pause(client);
+    }
+    let [mut first, mut harmless, mut spared, mut obstacle] = clients;
     let mut waiting = connect(&reactor, 3);
     waiting.set_read_timeout(Some(2 * common::TIMEOUT)).unwrap();
     assert_served(&mut waiting);
     assert_eq!(obstacle.read(&mut [0; 1]).unwrap(), 0);
     resume(&mut harmless);
     resume(&mut first);
+    resume(&mut spared);
+    resume_reading(&mut reader);
+    drop(starved);
+    stop(&reactor);
+}
+
+#[test]
+fn paused_readers_stop_neither_another_volume_nor_short_reads_of_their_own() {
+    let bench = Bench::new();
+    let (reactor, _events) = start(&bench);
+    let mut paused = Vec::from([1, 1, 2].map(|volume| pause_reading(&reactor, volume)));
+    assert_served(&mut connect(&reactor, 2));
+    let mut short = connect(&reactor, 1);
+    short.write_all(&request(2, 2, 4096)).unwrap();
+    assert_eq!(reply(&mut short).2.len(), 4096);
+    for reader in &mut paused {
+        resume_reading(reader);
+    }
+    stop(&reactor);
+}
+
+#[test]
+fn a_client_that_has_left_a_blocked_volume_cleanly_keeps_no_session_and_its_write_is_carried_out() {
+    let bench = Bench::new();
+    let (tell, events) = mpsc::channel();
+    let mut blocked = Vec::new();
+    // A request with the tag 0 unblocks the volume.
+    let machine = Fake(move |_, event: Event, effects: &mut Vec<Effect>| match event {
+        Event::Device { tag, .. } if tag.0 == 0 => {
+            effects.extend(blocked.drain(..).map(|(device, tag)| Effect::DeviceReply {
+                device,
+                tag,
+                result: Ok(BlockReply::Done),
+            }));
+        }
+        Event::Device { device, tag, .. } => {
+            blocked.push((device, tag));
+            drop(tell.send(event));
+        }
+        Event::CloseDevice(_) => drop(tell.send(event)),
+        _ => {}
+    });
+    let (reactor, _) = bench.start("disk", machine);
+    let sessions = Arc::new(());
+    let [writer, reader] = [[request(1, 1, 512), vec![1; 512]].concat(), request(2, 1, 512)].map(|bytes| {
+        let (mut near, far) = UnixStream::pair().unwrap();
+        let mut opening = opening();
+        opening.counted = Some(Arc::clone(&sessions));
+        reactor
+            .adopt_stream(far.into(), Box::<TinySession>::default(), opening)
+            .unwrap();
+        near.write_all(&bytes).unwrap();
+        let Ok(Event::Device { device, .. }) = events.recv_timeout(common::TIMEOUT) else {
+            panic!("the request must come before any close");
+        };
+        near.write_all(&request(3, 0, 0)).unwrap();
+        drop(near);
+        common::until("the session has ended", || Arc::strong_count(&sessions) == 1);
+        device
+    });
+    assert!(matches!(events.recv_timeout(common::TIMEOUT), Ok(Event::CloseDevice(device)) if device == reader));
+    assert_eq!(reactor.counters().streams_open.load(Ordering::Relaxed), 0);
+    let mut last = connect(&reactor, 1);
+    last.write_all(&request(2, 0, 512)).unwrap();
+    assert!(matches!(events.recv_timeout(common::TIMEOUT), Ok(Event::CloseDevice(device)) if device == writer));
+    drop(last);
     stop(&reactor);
 }
 
