@@ -33,6 +33,8 @@ pub(super) enum Obstacle {
     WitnessFull,
     /// A revert, a restore or a flattening has filled a disk.
     DiskFull,
+    /// Unreadable blocks keep a disk's garbage from being collected. Its writes fail after a minute.
+    SpacePinned,
 }
 
 impl ScenarioRun<'_> {
@@ -174,6 +176,9 @@ impl ScenarioRun<'_> {
                 matches!(work, Some(Work::Restore | Work::Flatten)) && is_degraded && self.scenario.has_small_disks();
             if is_witness && (waits && is_full || yields) {
                 return Some(Obstacle::WitnessFull);
+            }
+            if space.pinned_blocks > 0 {
+                return Some(Obstacle::SpacePinned);
             }
             let is_named: bool = match work {
                 Some(Work::Revert) => states.iter().any(|state| state.history.obstacle.is_some()),
