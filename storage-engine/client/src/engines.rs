@@ -325,12 +325,14 @@ impl Engines {
     /// Asks each engine once, until one serves the request or finally refuses it.
     async fn round<T>(&self, request: &impl AsyncFn(&mut Client) -> Result<T, Status>) -> Result<T, Round> {
         let mut round = Round::default();
-        for address in &self.addresses {
+        for (left, address) in (1..=self.addresses.len()).rev().zip(&self.addresses) {
             if round.cut_short {
                 round.reasons.push(format!("{address}: not tried before the timeout"));
                 continue;
             }
-            match self.attempt(address, request).await {
+            // A dead machine must leave the other engines their part of the time.
+            let part: Duration = self.time_left() / u32::try_from(left).unwrap_or(u32::MAX);
+            match self.attempt(address, part.min(CONNECT_TIME_MAX), request).await {
                 Ok(answer) => return Ok(answer),
                 Err(Attempt::Refused(status)) => {
                     round.refusal = Some(status);
@@ -364,7 +366,7 @@ impl Engines {
         doing: &str,
         request: impl AsyncFn(&mut Client) -> Result<T, Status>,
     ) -> Result<T, Failure> {
-        self.attempt(address, &request)
+        self.attempt(address, CONNECT_TIME_MAX, &request)
             .await
             .map_err(|attempt| Self::failure(address, doing, attempt))
     }
@@ -390,12 +392,13 @@ impl Engines {
     async fn attempt<T>(
         &self,
         address: &str,
+        connect_time: Duration,
         request: &impl AsyncFn(&mut Client) -> Result<T, Status>,
     ) -> Result<T, Attempt> {
         let dialler = Dialler::default();
         let (mut earlier, mut tried): (Option<Attempt>, usize) = (None, 0);
         loop {
-            let failed: Attempt = match self.attempt_once(address, &dialler, request).await {
+            let failed: Attempt = match self.attempt_once(address, &dialler, connect_time, request).await {
                 Ok(answer) => return Ok(answer),
                 Err(failed) => failed.or_earlier(earlier),
             };
@@ -411,11 +414,12 @@ impl Engines {
         &self,
         address: &str,
         dialler: &Dialler,
+        connect_time: Duration,
         request: &impl AsyncFn(&mut Client) -> Result<T, Status>,
     ) -> Result<T, Attempt> {
         let time = self.time_left();
         let deadline = Instant::now() + time;
-        let mut client = self.connect(address, dialler, CONNECT_TIME_MAX, time).await?;
+        let mut client = self.connect(address, dialler, connect_time, time).await?;
         match tokio::time::timeout_at(deadline, request(&mut client)).await {
             Ok(answer) => answer.map_err(|status| self.classify(address, status)),
             Err(_) => Err(Attempt::OutOfTime(format!("no answer within {}", Seconds(time)))),
@@ -638,6 +642,24 @@ mod tests {
         assert_eq!(
             error.what,
             "cannot list volumes: none of 2 engines could: 127.0.0.1:1: connection refused; 127.0.0.1:2: connection refused"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_dead_machine_leaves_the_next_engine_its_part_of_the_timeout() {
+        // The kernel drops connection attempts while a listener's queue is full.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(0).unwrap();
+        let dead = listener.local_addr().unwrap();
+        let _queued = std::net::TcpStream::connect(dead).unwrap();
+        let engines = Engines::new(vec![dead.to_string(), "127.0.0.1:2".to_owned()], Duration::from_secs(4));
+        let error = engines.call("cannot list volumes", async |_| Ok(())).await.unwrap_err();
+        assert!(error.what.contains("no connection within"), "{}", error.what);
+        assert!(
+            error.what.ends_with("127.0.0.1:2: connection refused"),
+            "{}",
+            error.what
         );
     }
 
