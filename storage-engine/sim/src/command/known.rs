@@ -57,7 +57,6 @@ pub(crate) fn of(mutant: &str) -> Option<Known> {
         "placeholder-not-listed" | "placeholder-taken-for-torn" => File("revert-to-a-lost-block"),
         "lease-from-arrival" => File("answers-ever-later"),
         "edges-before-attachment" => File("unaligned-writers-take-turns"),
-        "revert-ignores-witness" => File("revert-fills-the-witness"),
         "renews-beside-witness" => File("witness-feeds-a-full-replica"),
         "missing-taken-for-hole" => Seed(3),
         "heals-next-block" => Seed(4),
@@ -78,6 +77,7 @@ pub(crate) fn of(mutant: &str) -> Option<Known> {
         "disk-removed-early" | "permit-counts-laggards" | "retired-with-replicas" => Seed(30),
         "late-purge-hits" => Seed(36),
         "renewal-awaits-demotion" => Seed(513),
+        "revert-ignores-witness" => Seed(1440),
         _ => return None,
     })
 }
