@@ -223,11 +223,14 @@ impl ScenarioRun<'_> {
         true
     }
 
-    /// A replica that a quorum needs may overdraw by 1/32 and an entry. A transfer pauses only once it is beyond that, and must then give its surplus back.
+    /// A replica that a quorum needs may overdraw by 1/32, and none refuses an uncommitted entry that was admitted while it was offline. A
+    /// transfer pauses only once it is beyond that, and must then give its surplus back.
     fn check_capacity(&mut self, node: usize) {
+        let volumes = (0..self.volumes.len()).filter(|volume| self.members(*volume).contains(&node));
+        let entry_blocks: u64 = volumes.count().max(1) as u64 * u64::from(ENTRY_BLOCKS_MAX);
         let fits = |run: &mut Self| {
             let space: SpaceStatus = run.cluster.nodes[node].space.unwrap_or_default();
-            space.used_blocks() <= space.capacity_blocks + space.capacity_blocks / 32 + u64::from(ENTRY_BLOCKS_MAX)
+            space.live_blocks <= space.capacity_blocks + space.capacity_blocks / 32 + entry_blocks
         };
         assert!(
             self.run_until(SERVES_WITHIN, fits),

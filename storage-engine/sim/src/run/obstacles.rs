@@ -35,6 +35,8 @@ pub(super) enum Obstacle {
     DiskFull,
     /// Unreadable blocks keep a disk's garbage from being collected. Its writes fail after a minute.
     SpacePinned,
+    /// The charge for the uncommitted entries of volumes without a quorum takes a disk beyond its capacity.
+    InDebt,
 }
 
 impl ScenarioRun<'_> {
@@ -179,6 +181,9 @@ impl ScenarioRun<'_> {
             }
             if space.pinned_blocks > 0 {
                 return Some(Obstacle::SpacePinned);
+            }
+            if space.charged_blocks > 0 && space.used_blocks() > space.capacity_blocks {
+                return Some(Obstacle::InDebt);
             }
             let is_named: bool = match work {
                 Some(Work::Revert) => states.iter().any(|state| state.history.obstacle.is_some()),
