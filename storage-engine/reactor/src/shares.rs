@@ -44,6 +44,8 @@ struct Account {
     /// What its holdings have outside the stalled part.
     bytes: u64,
     stalled_bytes: u64,
+    /// How many of its holdings are stalled, and do not fit into the stalled part.
+    stuck: usize,
 }
 
 /// What one connection holds. It must be returned with [`Shares::leave`].
@@ -53,6 +55,7 @@ pub(crate) struct Holding {
     bytes: u64,
     /// How much of `bytes` is in the stalled part.
     stalled_bytes: u64,
+    is_stuck: bool,
 }
 
 impl Holding {
@@ -105,6 +108,7 @@ impl Shares {
         let account: AccountId = *self.by_export.entry(export).or_insert_with(|| {
             AccountId(self.accounts.insert(Account {
                 export,
+                stuck: 0,
                 holdings: 0,
                 bytes: 0,
                 stalled_bytes: 0,
@@ -113,6 +117,7 @@ impl Shares {
         self.accounts[account.0].holdings += 1;
         self.holdings += 1;
         Holding {
+            is_stuck: false,
             account,
             bytes: 0,
             stalled_bytes: 0,
@@ -148,7 +153,7 @@ impl Shares {
     pub(crate) fn admits_read(&self, holding: &Holding, bytes: u64) -> bool {
         self.admits(holding.account)
             || (holding.bytes == 0
-                && self.accounts[holding.account.0].stalled_bytes > 0
+                && self.accounts[holding.account.0].stuck > 0
                 && bytes <= FLOOR_BYTES.min(self.stalled_bytes_max / self.holdings))
     }
 
@@ -189,7 +194,8 @@ impl Shares {
         }
         let others: u64 = self.stalled_bytes - holding.stalled_bytes;
         let is_alone: bool = self.accounts[holding.account.0].stalled_bytes == holding.stalled_bytes;
-        if !is_alone && others + stalled_bytes > self.stalled_bytes_max {
+        self.set_stuck(holding, !is_alone && others + stalled_bytes > self.stalled_bytes_max);
+        if holding.is_stuck {
             return false;
         }
         let total: u64 = holding.bytes;
@@ -197,7 +203,15 @@ impl Shares {
         true
     }
 
+    fn set_stuck(&mut self, holding: &mut Holding, is_stuck: bool) {
+        let stuck: &mut usize = &mut self.accounts[holding.account.0].stuck;
+        *stuck = *stuck + usize::from(is_stuck) - usize::from(std::mem::replace(&mut holding.is_stuck, is_stuck));
+    }
+
     fn book(&mut self, holding: &mut Holding, bytes: u64, stalled_bytes: u64) {
+        if holding.is_stuck && bytes == stalled_bytes {
+            self.set_stuck(holding, false);
+        }
         let account: &mut Account = &mut self.accounts[holding.account.0];
         let before: u64 = account.bytes;
         account.bytes = before - (holding.bytes - holding.stalled_bytes) + (bytes - stalled_bytes);
@@ -311,6 +325,7 @@ mod tests {
         }
         assert!(!shares.admits_read(&reader, 4096), "no client is stalled");
         assert!(shares.set_aside(&mut other, 32 * MIB) && shares.set_aside(&mut first, 32 * MIB));
+        assert!(!shares.admits_read(&reader, 4096), "all that is stalled fits");
         assert!(!shares.set_aside(&mut second, 32 * MIB));
         assert!(shares.admits_read(&reader, MIB) && !shares.admits_read(&reader, MIB + 1));
         for _ in 0..12 {
