@@ -27,6 +27,8 @@ pub type Client = ControlClient;
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// The timeout of one connection attempt. On any network that is fit for storage, a live engine accepts far sooner.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
+/// However long the list of engines, each gets enough time for TLS over a slow link.
+const CONNECT_TIME_MIN: Duration = Duration::from_secs(2);
 /// The connection timeout of [`Engines::relay`], which lets two attempts end before a CSI sidecar's timeout of 10 s.
 const RELAY_CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
 /// How often a pending request pings its engine. The interval shrinks when the deadline is near.
@@ -332,7 +334,10 @@ impl Engines {
             }
             // A dead machine must leave the other engines their part of the time.
             let part: Duration = self.time_left() / u32::try_from(left).unwrap_or(u32::MAX);
-            match self.attempt(address, part.min(CONNECT_TIME_MAX), request).await {
+            match self
+                .attempt(address, part.clamp(CONNECT_TIME_MIN, CONNECT_TIME_MAX), request)
+                .await
+            {
                 Ok(answer) => return Ok(answer),
                 Err(Attempt::Refused(status)) => {
                     round.refusal = Some(status);
