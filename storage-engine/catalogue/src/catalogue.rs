@@ -124,8 +124,10 @@ impl Catalogue {
 
     /// The lost disks that a user has written off, and on which groups still have members.
     pub fn confirmed_losses(&self) -> BTreeSet<DiskId> {
-        let lost = self.replacements.keys().copied().filter(|disk| self.is_lost(*disk));
-        lost.filter(|disk| self.is_written_off(*disk) && !self.is_removed(*disk))
+        let is_gone = |own: &Replacement| (own.is_spread() || own.was_lost) && !own.is_done();
+        let lost = self.replacements.iter().filter(|(_, own)| is_gone(own));
+        lost.map(|(disk, _)| *disk)
+            .filter(|disk| self.is_written_off(*disk))
             .collect()
     }
 

@@ -267,7 +267,9 @@ fn both_data_nodes_may_lose_power_as_the_replica_discards_its_state() {
         scene.cluster.crash(RETURNING);
         scene.cluster.crash(LEADER);
         scene.cluster.recover(RETURNING);
-        scene.free_returning_disk();
+        if !scene.cluster.status(RETURNING, VOLUME).is_discarded {
+            scene.free_returning_disk();
+        }
         scene.assert_served_by_returning();
     }
 }
@@ -289,6 +291,21 @@ fn a_replica_applies_what_the_witness_has_elided_before_it_discards_its_log() {
     scene.replace_half();
     scene.cluster.crash(LEADER);
     scene.assert_served_by_returning();
+}
+
+#[test]
+fn a_replica_with_unapplied_entries_catches_up_although_the_witness_was_lost_first() {
+    let mut scene = Scene::empty(13, 3, true, false);
+    scene.write(0..CHUNKS, 1);
+    scene.crowd(RETURNING);
+    scene.write([0], 5);
+    scene.cluster.crash(RETURNING);
+    scene.write((0..CHUNKS).filter(|chunk| chunk % 4 != 0), 2);
+    scene.cluster.crash(WITNESS);
+    scene.cluster.submit(LEADER, scene.device, ops::write(0, vec![5; 4096]));
+    scene.await_status(LEADER, |own| own.leader.is_none());
+    scene.cluster.recover(RETURNING);
+    scene.assert_goes_on(2);
 }
 
 #[test]

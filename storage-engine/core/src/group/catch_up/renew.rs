@@ -83,7 +83,7 @@ impl Recovered {
             ..Self::empty(self.spec, self.replica)
         };
         let mut map: BlockMap = self.map;
-        if map.transfer().is_none() {
+        if map.transfer_target().is_none() {
             return (renewed, Some(map));
         }
         map.disown(LogIndex(BASE), &renewed.map);
@@ -172,7 +172,7 @@ fn awaits_demotion(context: &DiskContext, offer: &CatchUpOffer) -> bool {
 }
 
 impl CatchUp {
-    /// Whether the running transfer has what is left of the replica's own state, which must not be rolled back to nothing.
+    /// Whether the running transfer has what is left of the replica's own state, which the witness relies on.
     pub(super) fn is_irreplaceable(&self) -> bool {
         self.floor.is_some() && self.discard != Discard::Everything
     }

@@ -83,16 +83,18 @@ impl Transfers<'_> {
                 lacking + context.room(false).room_blocks,
             );
             // Abandon the transfer, which may be hours of work, only if the shortage lasts and nothing is being freed.
-            let is_irreplaceable: bool =
+            let is_kept: bool =
                 self.catch_up.is_irreplaceable() || (self.catch_up.floor.is_some() && offer.mirrored.is_some());
-            if self.admission.lacking_blocks() > 0 && !context.is_freeing() && !is_irreplaceable {
+            if self.admission.lacking_blocks() > 0 && !context.is_freeing() && !is_kept {
                 self.abandon_transfer(context);
             }
             return None;
         }
         let is_bare: bool = self.spec.is_external() || offer.state.is_witness(offer.to);
         let needed: u64 = if is_bare { 1 } else { REPLY_SPACE_BLOCKS };
-        if context.room(is_bare).free_blocks < needed {
+        // A renewed map may free space by beginning, since it then deletes the snapshots that the state lacks.
+        let is_resumed: bool = self.catch_up.floor.is_some() && self.map.transfer_target().is_some();
+        if context.room(is_bare).free_blocks < needed && !is_resumed {
             // Within its capacity, a disk gets free segments by garbage collection.
             if context.is_beyond_capacity(false) {
                 self.catch_up.is_crowded_out |= !self.catch_up.is_staging(self.map);

@@ -46,6 +46,7 @@ const CROWDED_BLOCKS: u64 = 2048;
 
 /// A leader's record of which entries the data replicas all have (are *mirrored*), and of what its witnesses are sent.
 pub(super) struct Mirroring {
+    term: u64,
     mirrored: EntryId,
     /// The last entry whose payload a witness has said that it may lack. An earlier leader may have told it that.
     elided: EntryId,
@@ -85,6 +86,11 @@ pub(in crate::group) fn witness_blocks(header: &EntryHeader) -> u64 {
 }
 
 impl Mirroring {
+    /// The leader's term, and the last entry whose payload a witness may lack.
+    pub(super) fn legacy(&self) -> (u64, EntryId) {
+        (self.term, self.mirrored.max(self.elided))
+    }
+
     /// The highest committed index that is known to be durable on two data voters, under the current membership.
     fn mirrored_now(
         &self,
@@ -139,10 +145,14 @@ impl Witnessing {
         members: &Members,
         log: &RaftLog<GroupLog>,
     ) {
+        let term: u64 = log.last_term();
+        // No other leader has told the witness anything since the term before.
+        let left: Option<(u64, EntryId)> = self.left_elided.filter(|(before, _)| before + 1 == term);
         self.mirroring = has_witness(members.applied().all()).then(|| {
             Box::new(Mirroring {
+                term,
                 mirrored: BASE_ENTRY,
-                elided: BASE_ENTRY,
+                elided: left.map_or(BASE_ENTRY, |(_, elided)| elided),
                 mirrored_at: context.now,
                 released: BASE,
                 ticks: 0,

@@ -53,6 +53,8 @@ pub(super) struct Witnessing {
     told: Option<EntryId>,
     /// On a data replica: the last entry whose payload the witness may lack, as of the last heartbeat.
     elided: Option<EntryId>,
+    /// On a former leader: its term, and the last entry whose payload the witness could lack by its end.
+    left_elided: Option<(u64, EntryId)>,
     /// On a witness: the time until which it may campaign, because it has entries that a candidate lacks.
     needed_until: Timestamp,
     /// On a witness: election timeouts since it last heard from a leader.
@@ -70,6 +72,11 @@ impl Witnessing {
     }
 
     pub(super) fn stop_leading(&mut self) {
+        self.left_elided = self
+            .mirroring
+            .as_deref()
+            .map(lead::Mirroring::legacy)
+            .or(self.left_elided);
         (self.mirroring, self.needed_until, self.timeouts) = (None, Timestamp::default(), 0);
     }
 
