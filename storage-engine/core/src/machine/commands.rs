@@ -433,7 +433,10 @@ impl Running {
     pub(super) fn renew(&mut self, from: DiskId, offer: CatchUpOffer) {
         let number = offer.group;
         let floor = offer.state.last();
-        let keeps_map: bool = self.groups.get(&number).is_some_and(Group::is_staging);
+        let keeps_map: bool = self
+            .groups
+            .get(&number)
+            .is_some_and(|own| own.map().transfer_target().is_some());
         let taken: Option<Group> = if keeps_map {
             self.stop(number)
         } else {

@@ -150,7 +150,7 @@ impl Transfers<'_> {
     pub(super) fn renewal_in_place(&self, context: &mut DiskContext) -> Option<CatchUpOffer> {
         let is_due: bool = self.catch_up.is_crowded_out
             && !context.is_freeing()
-            && !self.catch_up.is_irreplaceable()
+            && self.catch_up.floor.is_none()
             && self.map.transfer()?.completed().is_none();
         let receiver: Option<&Receiver> = self.catch_up.receiver.as_ref();
         let receiver: &Receiver = receiver.filter(|receiver| is_due && receiver.heard == context.now)?;
