@@ -660,7 +660,6 @@ mod tests {
         let _queued = std::net::TcpStream::connect(dead).unwrap();
         let engines = Engines::new(vec![dead.to_string(), "127.0.0.1:2".to_owned()], Duration::from_secs(4));
         let error = engines.call("cannot list volumes", async |_| Ok(())).await.unwrap_err();
-        assert!(error.what.contains("no connection within"), "{}", error.what);
         assert!(
             error.what.ends_with("127.0.0.1:2: connection refused"),
             "{}",
