@@ -426,6 +426,7 @@ impl Running {
             anchors: ready.anchors,
             opening: Some((ready.summary, ready.early)),
         };
+        running.count_volumes();
         for group in running.groups.keys() {
             running.context.beats.start_ticks(*group);
         }

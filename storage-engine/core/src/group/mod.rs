@@ -330,7 +330,6 @@ impl Group {
         self.admission.tick_lack(context, self.spec.group);
         self.tick_points(context);
         self.tick_uncommitted(context);
-        self.witnessing.count(context, !self.is_external());
         // Do not tick raft-rs yet: a campaign would look for entries that are missing until the new state is durable.
         if self.catch_up.is_installing() || self.salvaging.is_persisting() || self.donor.is_fenced() {
             return;
@@ -386,7 +385,6 @@ impl Group {
         self.unstage(context);
         self.admission.lacks_nothing(context, self.spec.group);
         self.uncommitted.count(context, 0);
-        self.witnessing.count(context, false);
         self.abandon_reads(context);
         self.forget_gathering(context);
         self.abandon_proposals(context);

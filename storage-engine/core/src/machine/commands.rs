@@ -354,6 +354,7 @@ impl Running {
                     group.campaign(&self.context);
                 }
                 self.groups.insert(number, group);
+                self.count_volumes();
                 self.context.beats.start_ticks(number);
                 self.dirty.insert(number);
             }
@@ -461,12 +462,18 @@ impl Running {
                 self.context.checkpoint_needs.request();
                 group.offered(&mut self.context, from, offer);
                 self.groups.insert(number, group);
+                self.count_volumes();
                 self.context.beats.start_ticks(number);
                 self.dirty.insert(number);
             }
             // Nothing was logged yet, so the next start finds the replica unchanged.
             Err(error) => self.context.report(Report::DiskFailed(error.to_string())),
         }
+    }
+
+    /// Tells the ledger among how many volumes a witness has to share the disk.
+    pub(super) fn count_volumes(&mut self) {
+        self.context.ledger.volumes = self.groups.len() - usize::from(self.groups.contains_key(&GroupId::META));
     }
 
     /// Removes a replica from the running core, cancels its pending work, and releases its blocks.
@@ -482,6 +489,7 @@ impl Running {
     /// Removes a replica from the running core and cancels its pending work, but keeps its block map.
     fn stop(&mut self, number: GroupId) -> Option<Group> {
         let mut group = self.groups.remove(&number)?;
+        self.count_volumes();
         group.abandon(&mut self.context);
         self.context.beats.stop_ticks(number);
         // Its pending reads must not be mistaken for those of a new replica of the same group.

@@ -163,6 +163,19 @@ fn a_volume_that_fills_its_share_of_a_witness_leaves_the_next_one_space() {
 }
 
 #[test]
+fn a_witness_leaves_half_of_its_disk_to_a_volume_that_was_never_used() {
+    let mut cluster = Cluster::new(Setup::new(1).with_small_disks(64));
+    let spec = with_witness(&mut cluster, VOLUME, None);
+    cluster.create_group_on(OTHER, MIB_BLOCKS, &[WITNESS]);
+    cluster.crash(WITNESS);
+    cluster.recover(WITNESS);
+    cluster.run(Duration::from_secs(2));
+    let free = free_mib(&mut cluster, WITNESS);
+    cluster.crash(1);
+    assert!((free / 4..=free / 2 + 1).contains(&write(&mut cluster, &spec, VOLUME_MIB, 1)));
+}
+
+#[test]
 fn flattening_leaves_clients_a_reserve_and_ends_once_there_is_space() {
     let mut cluster = Cluster::new(Setup::new(1).with_small_disks(128));
     let source = cluster.create_group(VOLUME, VOLUME_MIB * MIB_BLOCKS, 1);

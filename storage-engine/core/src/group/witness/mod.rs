@@ -61,8 +61,6 @@ pub(super) struct Witnessing {
     timeouts: u32,
     /// On a data replica: the time until which it asks its leader to demote it.
     asks_until: Timestamp,
-    /// Whether the replica is counted among its disk's volumes.
-    is_counted: bool,
 }
 
 impl Witnessing {
@@ -78,12 +76,6 @@ impl Witnessing {
             .map(lead::Mirroring::legacy)
             .or(self.left_elided);
         (self.mirroring, self.needed_until, self.timeouts) = (None, Timestamp::default(), 0);
-    }
-
-    /// Keeps the disk's count of volumes, with which a witness shares its space, up to date.
-    pub(super) fn count(&mut self, context: &mut DiskContext, is_volume: bool) {
-        let was_volume: bool = std::mem::replace(&mut self.is_counted, is_volume);
-        context.ledger.volumes = context.ledger.volumes + usize::from(is_volume) - usize::from(was_volume);
     }
 
     fn is_needed(&self, now: Timestamp) -> bool {
