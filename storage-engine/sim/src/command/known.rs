@@ -76,7 +76,7 @@ pub(crate) fn of(mutant: &str) -> Option<Known> {
         "outage-is-loss" | "balance-overshoots" => Seed(25),
         "disk-removed-early" | "permit-counts-laggards" | "retired-with-replicas" => Seed(30),
         "late-purge-hits" => Seed(36),
-        "renewal-awaits-demotion" => Seed(513),
+        "renewal-awaits-demotion" => Seed(98),
         "revert-ignores-witness" => Seed(1440),
         _ => return None,
     })
