@@ -245,7 +245,9 @@ impl ScenarioRun<'_> {
             let is_known = catalogue.nodes.contains_key(&node_id(node));
             let is_wrong: bool =
                 is_known == self.lost.contains(&node) || is_known && catalogue.is_lost_or_replaced(disk_id(node));
-            if is_wrong && !catalogue.is_taken_out(disk_id(node)) || catalogue.is_leaving(disk_id(node)) {
+            // A disk's removal waits for a former replica that may have the last copy of a block.
+            let is_donor: bool = !self.corrupted.is_empty() && catalogue.removed_from(disk_id(node)).next().is_some();
+            if is_wrong && !catalogue.is_taken_out(disk_id(node)) || catalogue.is_leaving(disk_id(node)) && !is_donor {
                 return Some(format!("the catalogue is wrong about node {node}"));
             }
             if machine
