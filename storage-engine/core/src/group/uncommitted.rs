@@ -128,6 +128,9 @@ impl Group {
     /// Notes for how long the replica's uncommitted entries have waited.
     pub(super) fn watch_tail(&mut self, context: &mut DiskContext) {
         self.count_tail(context);
+        if self.uncommitted.tail.blocks == 0 && self.uncommitted.waiting.is_none() {
+            return;
+        }
         let (committed, is_leaderless): (u64, bool) = (self.node.raft.raft_log.committed, self.leader().is_none());
         let own: &mut Uncommitted = &mut self.uncommitted;
         own.waiting = own.waiting.filter(|(index, _)| *index == committed);
