@@ -10,8 +10,8 @@
 //! - **The stalled part.** What waits for a client rather than for the volume is moved here, and so keeps neither the volume's other
 //!   connections nor other volumes waiting. One connection of each volume always fits, whatever other volumes have put there.
 //!   What does not fit stays with its volume.
-//! - **Short reads.** While a volume has stalled clients, a connection that holds nothing may begin a short read. Short is an equal
-//!   part of the stalled part's size for each connection, and at most the floor.
+//! - **Short reads.** While a stalled client does not fit, its volume's connections that hold nothing may begin a short read. Short is an
+//!   equal part of the stalled part's size for each connection, and at most the floor.
 //!
 //! Otherwise admission does not depend on a request's size, so short requests cannot starve a long one. If no request is longer than
 //! `R`, all holdings together are at most the common part, the stalled part, a short read for each connection, and for each volume
